@@ -52,6 +52,8 @@ class Heartbeats:
         self._sweeping = asyncio.Lock()
         self._positions: dict[int, int] = {}
         self._saved_positions: dict[int, int] = {}
+        self._listed: set[str] = set()
+        """The disks that have their access list from this server."""
 
     def handlers(self) -> dict[str, Handler]:
         """By their names."""
@@ -67,15 +69,16 @@ class Heartbeats:
 
     async def _with_access(self, handler: Handler, request: Any, data: bytes, peer: Peer) -> Reply:
         """Adds the access list if the chunkserver lacks it. The list has the ticket key, so it
-        never travels in plain. An outdated store does not replace a chunkserver's list."""
+        never travels in plain. An outdated store replaces only a list that came from itself."""
         reply = await handler(request, data, peer)
         access = self._context.users.access_list()
         known = getattr(request, "access_revision", 0)
         is_private = peer.principal is not None or not peer.ip
-        is_trusted = self._context.age.fit or not known
+        is_trusted = self._context.age.fit or not known or request.uuid in self._listed
         if access is not None and access.revision != known and is_private and is_trusted:
             response: Any = reply.message
             response.access.CopyFrom(access)
+            self._listed.add(request.uuid)
         return reply
 
     async def _register(self, request: Any, _: bytes, peer: Peer) -> Reply:

@@ -5,6 +5,7 @@ import hmac
 import json
 import ssl
 import struct
+from types import SimpleNamespace as Fake
 
 import pytest
 import pytest_asyncio
@@ -14,9 +15,11 @@ from support.gated import METHODS, ON_BAIDU, Gated, request_for
 from gateway.errors import AccessError, UnavailableError
 from gateway.mds.security import rules
 from gateway.mds.volumes import tree
+from gateway.proto import cluster_pb2 as cl
 from gateway.proto import iscsi_pb2, limits_pb2
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import security_pb2 as sec
+from gateway.rpc.service import Reply
 
 GIB = 1 << 30
 PORTS = ("baidu", "grpc")
@@ -342,6 +345,23 @@ async def test_access_list_is_sent_once_and_never_in_plain(gated, register, beat
     await gated.allow_plain("any")
     assert (await server.call("Heartbeat", **current)).access.allow_plain == ["any"]
     assert not (await gated.caller().call("Heartbeat", **current)).HasField("access")
+
+
+async def test_outdated_store_updates_only_the_access_lists_that_it_has_sent(gated):
+    async def heartbeat(*_):
+        return Reply(cl.HeartbeatResponse())
+
+    async def gets_list(disk, revision):
+        request = cl.HeartbeatRequest(uuid=disk, access_revision=revision)
+        peer = Fake(principal="node", ip="10.0.0.1")
+        reply = await service.heartbeats._with_access(heartbeat, request, b"", peer)
+        return reply.message.HasField("access")
+
+    service = gated.server.term.service
+    service.context.age.confirmed = False
+    assert not await gets_list("running", 2)
+    assert await gets_list("restarted", 0)
+    assert await gets_list("restarted", 2)
 
 
 async def test_audit_log_names_user_address_action_and_volume(gated, client):
