@@ -22,7 +22,7 @@ from gateway.errors import (
 from gateway.health import health
 from gateway.health.status import Status
 from gateway.security.identity import Identity
-from gateway.setup import etcd_members, reset_actions, state
+from gateway.setup import etcd_members, reset_actions, services, state
 from gateway.setup.actions import JOIN_HINT, TOKEN_ROLES, Actions, as_admin, patiently, session
 from gateway.setup.model import Cluster, Machine, Server
 
@@ -90,7 +90,8 @@ def redeem(actions: Actions, token: str, machine: Machine) -> None:
 def enrol(actions: Actions, machine: Machine, *, is_server: bool) -> None:
     if is_server:
         reset_actions.empty(state.IDENTITIES["admin"])
-        actions.enrol("admin", f"admin@{machine.name}", ("admin",))
+        name = f"admin@{machine.name}"
+        services.despite_denials(lambda: actions.enrol("admin", name, ("admin",)))
     roles = (*["mds"] * is_server, *MACHINE_ROLES)
 
     def attempt(admin: Session) -> None:
@@ -102,4 +103,4 @@ def enrol(actions: Actions, machine: Machine, *, is_server: bool) -> None:
         target = state.IDENTITIES["machine"]
         join.join(admin, text or "", target=target, hosts=[machine.address], replace=True)
 
-    as_admin(attempt)
+    services.despite_denials(lambda: as_admin(attempt))

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Callable
 
 from gateway.errors import AccessError, CopygateError, UnavailableError
 from gateway.setup import layout, state, systemd
@@ -41,14 +42,21 @@ def reload_gateways(actions: Actions) -> None:
     restart(actions, *others)
 
 
-def await_leader(_actions: Actions) -> None:
+def despite_denials(operation: Callable[[], object]) -> None:
     """During an election, a server that still has a former identity causes an AccessError."""
 
     def attempt() -> None:
         try:
-            with session("token", "machine") as mds:
-                state.fetch(mds)
+            operation()
         except AccessError as error:
             raise UnavailableError(error.message, hint="run the command again") from error
 
     patiently(attempt)
+
+
+def await_leader(_actions: Actions) -> None:
+    def fetch() -> None:
+        with session("token", "machine") as mds:
+            state.fetch(mds)
+
+    despite_denials(fetch)
