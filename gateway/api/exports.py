@@ -10,6 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from gateway import cancellation
 from gateway.api import (
     export_confirmation,
     export_connections,
@@ -36,6 +37,7 @@ from gateway.volumes import namespace
 from gateway.volumes.names import listed, volume_path
 
 GATEWAY_PATIENCE_S = 3.0
+START_PATIENCE_S = 20.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -243,7 +245,7 @@ class Exports:
         )
         if done.choice is not None:
             export_confirmation.wait(session, done.iqn, done.revision, done.choice.portals)
-            paths = self.connections(change.volume).export.gateways
+            paths = self._settled_paths(change.volume)
             result = replace(result, paths=paths, omitted=done.choice.omitted)
         targets = here["targets"] if here is not None and here["gateway"] == done.gateway else []
         target = next((target for target in targets if target["iqn"] == done.iqn), None)
@@ -286,6 +288,16 @@ class Exports:
         self._local("settle", revision=revision, iqn=iqn)
         unconfirmed = export_confirmation.wait(self._session, iqn, revision, serving.get(iqn, ()))
         return Unexported(path, iqn, changed=True, unconfirmed=unconfirmed)
+
+    def _settled_paths(self, volume: str) -> tuple[ExportGateway, ...]:
+        """A gateway confirms a change before it has opened a new target's LUNs and portals."""
+        deadline = time.monotonic() + START_PATIENCE_S
+        while True:
+            paths = self.connections(volume).export.gateways
+            is_settled = not any(one.reason in ("starting", "changing") for one in paths)
+            if is_settled or time.monotonic() > deadline:
+                return paths
+            cancellation.sleep(0.2)
 
     def _gateways_by_target(self) -> dict[str, set[str]]:
         found = (entry.record for entry in list_exports(self._session)[1])

@@ -23,7 +23,7 @@ from support.ceph import Ceph
 from chaos import network
 from chaos.exports.access import check_refusals
 from chaos.exports.commands import check_records, run_command
-from chaos.exports.draw import KINDS, SHARED_PORTS, draw
+from chaos.exports.draw import ALL_GATEWAYS, KINDS, SHARED_PORTS, draw
 from chaos.exports.hosts import Hosts, eventually
 from chaos.exports.initiators import watching
 from chaos.exports.model import predict
@@ -123,7 +123,7 @@ def run_all(runs, jobs, folder):
 
 
 def _kinds(text):
-    known = (*KINDS, SHARED_PORTS)
+    known = (*KINDS, SHARED_PORTS, ALL_GATEWAYS)
     if unknown := set(text.split(",")) - set(known):
         raise argparse.ArgumentTypeError(f"{', '.join(unknown)}: use some of {', '.join(known)}")
     return text.split(",")

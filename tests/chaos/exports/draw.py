@@ -34,6 +34,8 @@ KINDS = {
 """Their weights. A kind that is impossible in the current state is drawn again."""
 SHARED_PORTS = "shared-ports"
 """Can be omitted like a kind, for a release whose targets each need their own port."""
+ALL_GATEWAYS = "all-gateways"
+"""Can be omitted too, for a release without that option."""
 _NAMES = ("a", "b", "c", "d", "e", UP_VOLUME)
 _KEPT_REFUSALS = 0.15
 
@@ -51,6 +53,8 @@ def draw(seed, length, without=()):
     for pool in sorted(drawer.state.down):
         drawer.add([f"admin recover {pool}"])
     drawer.add(drawer.serve())
+    if ALL_GATEWAYS not in without:
+        drawer.add(drawer.all_gateways())
     drawer.add(["admin list"])
     return drawer.steps
 
@@ -156,6 +160,11 @@ class _Drawer:
         words = self._portals(gateway) if self._chance(0.8) else ""
         words += self._maybe(0.7 if words else 1, f"--gateway {gateway}")
         yield self._command(f"export {volume.name}{words}{self._settings(0.3)}")
+
+    def all_gateways(self):
+        volume = self._volume(exported=self._chance(0.7))
+        network = self._maybe(0.5, "--network {one}/24")
+        yield self._command(f"export {volume.name} --all-gateways{network}{self._settings(1)}")
 
     def unexport(self):
         volume = self._volume(exported=self._chance(0.9))

@@ -7,6 +7,7 @@ from itertools import count
 
 from chaos.exports.state import (
     LOOPBACK,
+    OCCUPIED,
     PREFIX,
     WILDCARD,
     Lun,
@@ -18,6 +19,7 @@ from chaos.exports.state import (
     is_remote,
     port_of,
 )
+from chaos.exports.step import Step
 
 
 def export(state, step):
@@ -28,7 +30,11 @@ def export(state, step):
     before = deepcopy(target), volume.block_size
     _set_lun(state, step, target, volume, earlier)
     _set_access(step, target)
-    if name := _choose_gateway(state, step, target):
+    if "--all-gateways" in step:
+        if "--group" in step:
+            raise RefusedError("--all-gateways chooses the groups")
+        _add_running_gateways(state, target)
+    elif name := _choose_gateway(state, step, target):
         _set_path(state, step, target, name)
     if any(map(is_remote, target.portals)) and not (target.chap or target.acl or target.anyone):
         raise RefusedError("a remote portal needs --chap, --acl or --anyone")
@@ -175,6 +181,20 @@ def _set_path(state, step, target, name):
         raise UndefinedError  # the gateway does not have the address
     path.portals = portals or path.portals or [_free_portal(state, name)]
     target.paths[name] = path
+
+
+def _add_running_gateways(state, target):
+    """Those without a remote portal get their machine's address, with the others' port."""
+    remote = [*filter(is_remote, target.portals)]
+    if len(ports := set(map(port_of, remote))) > 1 or OCCUPIED in target.portals:
+        raise UndefinedError
+    port = ports.pop() if ports else 3260
+    for name in sorted(name for name, gateway in state.gateways.items() if gateway.running):
+        present = target.paths[name].portals if name in target.paths else []
+        host = f"{{{state.gateways[name].machine}}}"
+        if not any(map(is_remote, present)) and host not in map(host_of, remote):
+            portals = "".join(f" --portal {one}" for one in (*present, f"{host}:{port}"))
+            _set_path(state, Step.parse(f"admin export --allow-remote{portals}"), target, name)
 
 
 def _free_portal(state, name):
