@@ -18,7 +18,7 @@ _UNKNOWN = (Device("", None, None, "unknown", None, None),)
 
 @click.group()
 def machine() -> None:
-    """Show the machines, their disks, and whether they can be switched off."""
+    """Show the machines, and whether they can be switched off."""
 
 
 @machine.command("list")

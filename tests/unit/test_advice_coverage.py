@@ -190,7 +190,7 @@ def test_advice_to_delete_volumes_for_space_bypasses_the_recycle_bin():
 def test_advised_commands_and_their_options_exist():
     for line in set(advice().values()):
         command, words = cli, line.replace("{}", " ").split()
-        while isinstance(command, click.Group) and words:
+        while isinstance(command, click.Group) and words and not words[0].startswith("--"):
             command = command.get_command(click.Context(command), words.pop(0))
             assert command, line
         options = {option for param in command.params for option in param.opts}
