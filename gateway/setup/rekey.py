@@ -50,10 +50,12 @@ def steps_first() -> list[Step]:
 def steps_further(read_token: Callable[[], str]) -> list[Step]:
     machine = _checked(FURTHER)
     if machine.pending == FURTHER:
-        with contextlib.suppress(AccessError):  # the secrets have been replaced once more
-            facts = observe(Request(), asks_cluster=machine.stage != RETURNED)
-            if machine.stage == RETURNED or "token" in facts.identities:
-                return plan_further(facts, machine)
+        facts = observe(Request(), asks_cluster=False)
+        if machine.stage == RETURNED:
+            return plan_further(facts, machine)
+        if "token" in facts.identities:
+            with contextlib.suppress(AccessError):  # the secrets have been replaced once more
+                return plan_further(services.despite_denials(lambda: observe(Request())), machine)
     if rekey_actions.is_current(token := read_token()) and machine.pending != FURTHER:
         return []
     text, begun = "join with the token", replace(machine, pending=FURTHER, stage=0)

@@ -4,12 +4,18 @@
 from __future__ import annotations
 
 import contextlib
+import time
 from collections.abc import Callable
+from typing import TypeVar
 
-from gateway.errors import AccessError, CopygateError, UnavailableError
+from gateway import cancellation
+from gateway.errors import AccessError, CopygateError
 from gateway.setup import layout, state, systemd
 from gateway.setup.actions import Actions, patiently, session
 from gateway.setup.model import Machine
+
+T = TypeVar("T")
+DENIAL_S = 60
 
 
 def restart(_actions: Actions, *units: str) -> None:
@@ -42,16 +48,16 @@ def reload_gateways(actions: Actions) -> None:
     restart(actions, *others)
 
 
-def despite_denials(operation: Callable[[], object]) -> None:
+def despite_denials(operation: Callable[[], T]) -> T:
     """During an election, a server that still has a former identity causes an AccessError."""
-
-    def attempt() -> None:
+    deadline = time.monotonic() + DENIAL_S
+    while True:
         try:
-            operation()
-        except AccessError as error:
-            raise UnavailableError(error.message, hint="run the command again") from error
-
-    patiently(attempt)
+            return patiently(operation)
+        except AccessError:
+            if time.monotonic() > deadline:
+                raise
+        cancellation.sleep(1)
 
 
 def await_leader(_actions: Actions) -> None:
