@@ -244,7 +244,6 @@ def _fill(  # noqa: PLR0917
         return sum(length for _, length, _ in missing)
 
     written = 0
-    report(0)
     # Closing stops the threads before the volume is closed.
     with contextlib.closing(parallel(write, pieces, streams)) as lengths:
         for count, length in enumerate(lengths, 1):
