@@ -83,6 +83,7 @@ def test_top_refreshes_in_a_terminal_and_outlasts_an_outage(stack):
     (screen, terminal), output = os.openpty(), bytearray()
     grpc = f"127.0.0.1:{stack.grpc_port}"
     argv = [COPYGATE, "--mds", stack.mds_address, "--mds-grpc", grpc, "top"]
+    argv = ["env", "--default-signal=INT", *argv]  # a background job inherits an ignored SIGINT
     with subprocess.Popen(argv, stdout=terminal, stderr=terminal, env=stack.env) as top:
         try:
             wait_until(lambda: shows("no volume is open"))

@@ -138,6 +138,7 @@ def test_every_metric_of_the_alerts_is_there(prometheus: Prometheus) -> None:
     # a queue or etcd.
     elsewhere = ("copygate_backup_", "copygate_fs_mount_lease")
     elsewhere += ("copygate_fs_store_problem_", "copygate_fs_queue_", "copygate_fs_etcd_")
+    elsewhere += ("copygate_mds_disk_health",)  # only with SMART data
     for name in sorted(name for name in named if not name.startswith(elsewhere)):
         wait_until(lambda n=name: n in prometheus.ask("label/__name__/values"), name, interval=0.2)
 

@@ -93,6 +93,8 @@ class Caller:
 
     def chunk(self, method: str, fill: bytes = b"x", **fields: int | None) -> Reply:
         """Calls a method that takes a ChunkRequest; see `chunk_request`."""
+        if method == "ScanChunks":
+            return self.scan((fields.pop("chunkId"), 0), **fields)
         return self.call(CHUNKS, method, *chunk_request(method, fill, **fields))
 
     def scan(self, *chunks: tuple[int, int], **fields: int | None) -> Reply:
