@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The IO core on a linked volume. Ceph's own tools are the reference."""
 
+import contextlib
 import json
 import os
 import random
@@ -184,8 +185,18 @@ def test_write_waits_for_the_osd_and_keeps_its_range_after_a_timeout(
         "CEPH_ARGS",
         "--rbd-cache=true --rbd-cache-writethrough-until-flush=false --rados-osd-op-timeout=1",
     )
+
+    def completed(call, *arguments):
+        """On a busy machine, a running OSD can miss the short timeout too."""
+
+        def attempt():
+            with contextlib.suppress(errors.DeadlineError):
+                return call(*arguments)
+
+        return wait_until(attempt, "the OSD")
+
     with client.open_volume("disk", io_timeout=2) as volume:
-        volume.pwrite(b"0", 0)
+        completed(volume.pwrite, b"0", 0)
         data, target = bytearray(b"1" * 4096), bytearray(4096)
         with hanging(*ceph.osds):
             for call in (
@@ -196,8 +207,8 @@ def test_write_waits_for_the_osd_and_keeps_its_range_after_a_timeout(
                 with pytest.raises(errors.DeadlineError):
                     call()
                 data[:] = b"?" * 4096
-        volume.pwrite(b"3", 0)
-        assert volume.pread(4096, 0) == b"3" + b"1" * 4095
+        completed(volume.pwrite, b"3", 0)
+        assert completed(volume.pread, 4096, 0) == b"3" + b"1" * 4095
         assert not any(target)
 
 

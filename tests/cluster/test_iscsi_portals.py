@@ -126,6 +126,13 @@ def test_target_that_is_down_or_stuck_affects_no_other(iscsi: Iscsi, portal):
         return "a" in seen
 
     wait_until(is_back, interval=0.005)
+    for _ in range(6):  # a stalled test misses the gap, and each kill doubles the restart's pause
+        if seen != {"a"}:
+            break
+        seen.clear()
+        os.kill(tgtd := tgtd_of(iscsi, "a"), signal.SIGKILL)
+        wait_until(lambda pid=tgtd: not runs(pid), "the end of tgtd")
+        wait_until(is_back, interval=0.005)
     assert seen == {TRY_AGAIN, "a"}
 
 

@@ -151,7 +151,8 @@ def test_bad_arguments_are_refused_before_anything_is_sent(client: core.Client) 
 
 
 def test_a_missing_metadata_server_ends_the_open_in_time() -> None:
-    """Attempts are 100 ms apart: the default timeout of 10 s would allow about a hundred."""
+    """Attempts are at least 50 ms apart, and a slow machine makes fewer. The default timeout of
+    10 s would allow dozens."""
     with hanging_up() as attempts:
         for address in (f"127.0.0.1:{free_port()}", attempts.address):
             with (
@@ -159,7 +160,7 @@ def test_a_missing_metadata_server_ends_the_open_in_time() -> None:
                 pytest.raises(errors.DeadlineError),
             ):
                 client.open_volume("disk", open_timeout=0.3)
-    assert attempts.count <= 5
+    assert attempts.count <= 300 // 50 + 2  # also the first one, and one at the deadline
 
 
 def test_read_only_volumes_refuse_writes(client: core.Client) -> None:

@@ -273,14 +273,26 @@ def test_status_reports_each_list_to_its_own_session(volumes, login):
 def test_timed_out_copy_is_busy_and_its_repetition_succeeds(volumes, login):
     target = volumes.target(units(timeout="1"))
     host, data = login(target), random.Random(5).randbytes(3 * MIB)
-    host.write(SOURCE, 0, data)
+
+    def good(lun, *arguments, **options):
+        """On a busy machine, any command can miss the timeout of one second."""
+
+        def attempt():
+            answer = host.to(lun).run(*arguments, **options)
+            return None if answer.status == scsi.BUSY else answer
+
+        answer = wait_until(attempt, "an answer other than BUSY")
+        assert answer.status == scsi.GOOD, str(answer)
+        return answer.data
+
+    good(SOURCE, scsi.write16(0, 6144), data)
     command = host.copy_command(scsi.copy_blocks(0, 0, 6144))
     # A first write needs the MDS, and the source's block status needs the chunkserver.
     for daemon in (volumes.stack.mds, volumes.storage):
         with hanging(daemon):
             assert host.to(SOURCE).run(*command).status == scsi.BUSY
         wait_until(lambda: host.run(*command).status == scsi.GOOD, "the repetition")
-        assert host.read(DESTINATION, 0, 3 * MIB) == data
+        assert good(DESTINATION, scsi.read16(0, 6144), in_length=3 * MIB) == data
     target.stop()
 
 

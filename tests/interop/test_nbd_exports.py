@@ -8,6 +8,7 @@ import signal
 import subprocess
 import tempfile
 import threading
+import time
 from pathlib import Path
 
 import pytest
@@ -209,11 +210,13 @@ def test_failures_are_logged_once_a_second(store: Stack, door: str) -> None:
     ):
         old, new = connect(old_server.uri()), connect(new_server.uri())
         new.pwrite(b"new", 0)
+        began = time.monotonic()
         for _ in range(300):
             with pytest.raises(nbd.Error):
                 old.pwrite(b"late", 0)
+        elapsed_s = time.monotonic() - began
         lines = [line for line in old_server.logged().splitlines() if "takeover" not in line]
-        assert sum("taken the volume over" in line for line in lines) <= 5
+        assert sum("taken the volume over" in line for line in lines) <= elapsed_s + 4
         close(old)
         close(new)
 

@@ -94,7 +94,7 @@ def test_directory_is_released_if_all_paths_are_absolute(up, plugin, directory):
 @as_root
 @pytest.mark.parametrize("captive", [(), ("--run", "exit 0")], ids=["background", "run"])
 def test_start_fails_if_new_user_cannot_reach_cluster(up, plugin, directory, captive):
-    options = ("volume=disk", f"mds={up.ready['mds']}", "timeout=1")
+    options = ("volume=disk", f"mds={up.ready['mds']}")
     done = start(command(plugin, *options, nbdkit=(*background(directory), *STRANGER, *captive)))
     assert done.returncode == 1
     assert "Permission denied" in done.stderr
