@@ -145,3 +145,4 @@ def test_only_scheduled_replication_is_recorded(cluster, tmp_path):
     with pytest.raises(CopygateError):
         replicate("far", to, max_age="1h")
     assert condition(cluster, "far").summary == "replication failed"
+    Volumes(cluster.session).forget_jobs("far")  # the other tests need a cluster without conditions

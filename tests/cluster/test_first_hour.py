@@ -4,6 +4,7 @@
 import json
 import os
 import signal
+import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -23,6 +24,16 @@ def up(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Up]:
         yield running
 
 
+@pytest.fixture(scope="module")
+def unused(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Up]:
+    """A cluster that no test changes. Commands find it only with its daemon's environment."""
+    up = Up(tmp_path_factory.mktemp("unused"), "--replicas", "3")
+    with tempfile.TemporaryDirectory(prefix="cg-run-", dir="/tmp") as sockets:
+        up.daemon.environment["COPYGATE_RUN_FOLDER"] = sockets
+        with up:
+            yield up
+
+
 def test_nothing_is_said_before_it_is_ready(up: Up) -> None:
     assert " INFO " not in up.answer.read_text().partition("\n{\n")[0]
 
@@ -36,8 +47,9 @@ def test_nothing_is_said_before_it_is_ready(up: Up) -> None:
     ],
     ids=" ".join,
 )  # fmt: skip
-def test_answers_fit_into_80_columns(up: Up, words: tuple[str, ...]) -> None:
-    said = copygate(*words).stdout.replace(str(up.folder), "/srv/copygate")
+def test_answers_fit_into_80_columns(unused: Up, words: tuple[str, ...]) -> None:
+    said = copygate(*words, env=unused.daemon.environment).stdout
+    said = said.replace(str(unused.folder), "/srv/copygate")
     assert [line for line in said.splitlines() if len(line.rstrip()) > 80] == []
 
 

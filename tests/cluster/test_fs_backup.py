@@ -128,7 +128,7 @@ def test_unreadable_object_costs_one_file_and_an_outage_the_backup(
     s3.clear()
 
 
-def test_target_with_a_profile_gets_other_keys_than_the_data(shares, s3, tmp_path):
+def test_target_with_a_profile_gets_other_keys_than_the_data(shares, s3, tmp_path, monkeypatch):
     shares.fs("create", "empty", "--data", s3.url("empty"))
     with S3(tmp_path / "other") as other:
         other.keys = {"offsite"}
@@ -138,6 +138,7 @@ def test_target_with_a_profile_gets_other_keys_than_the_data(shares, s3, tmp_pat
             f"aws_access_key_id=offsite\naws_secret_access_key={SECRET}\n"
         )
         [key] = s3.keys
+        monkeypatch.setattr(shares.stack, "env", dict(shares.stack.env))
         shares.stack.env |= {"AWS_CONFIG_FILE": str(config), "AWS_ACCESS_KEY_ID": key}
         shares.stack.env["AWS_SECRET_ACCESS_KEY"] = SECRET
         shares.fs("backup", "empty", other.url("to"), "--profile", "offsite")

@@ -48,6 +48,15 @@ def pair(shares, request):
     return new_directory(shares, request.node.name)
 
 
+@pytest.fixture
+def fresh(shares, pair):
+    """The directory through a new mount. One that has delayed another mount, as in an earlier
+    test, does not use the kernel's cache for a minute."""
+    point = shares.mount("shared", "--cache-seconds=60")
+    yield point / pair[0].name
+    shares.mounts[point].stop()
+
+
 def entries(directory, size=1 << 16):
     """One batch: the following position and the name of each entry."""
     buffer, found, start = ctypes.create_string_buffer(size), [], 0
@@ -63,9 +72,8 @@ def rest(directory):
     return [entry for batch in iter(lambda: entries(directory), []) for entry in batch]
 
 
-def test_a_write_does_not_reach_a_directory_that_was_renamed(pair):
-    """It is the first test: a mount that has delayed another one stops using the kernel's cache."""
-    here, there = pair
+def test_a_write_does_not_reach_a_directory_that_was_renamed(pair, fresh):
+    here, there = pair[0], fresh
     (there / "a").mkdir()
     (there / "a/report").write_text("old")
     (there / "a").rename(there / "b")  # the kernel keeps its entry under the new name
@@ -75,9 +83,8 @@ def test_a_write_does_not_reach_a_directory_that_was_renamed(pair):
     assert [(here / name / "report").read_text() for name in "bc"] == ["new", "old"]
 
 
-def test_the_working_directory_survives_renames_back_and_forth(pair, monkeypatch):
-    """It comes early, while the first mount still uses the kernel's cache."""
-    here, there = pair
+def test_the_working_directory_survives_renames_back_and_forth(pair, fresh, monkeypatch):
+    here, there = fresh, pair[1]
     (there / "a").mkdir()
     monkeypatch.chdir(here / "a")
     with ThreadPoolExecutor(1) as other_thread:

@@ -34,9 +34,10 @@ def small_disk(path, size):
         run("umount", "--lazy", path)
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def shares(tmp_path_factory):
-    """The pool has room for about 195 MiB, of which 65 are headroom."""
+    """The pool has room for about 195 MiB, of which 65 are headroom. Each test has its own,
+    because a pool that another test has filled would evict the trash."""
     folder, options = tmp_path_factory.mktemp("fs"), ["--wal-size", "64M", "--reserve", "32M"]
     with (
         small_disk(folder / "small", "260m") as disk,

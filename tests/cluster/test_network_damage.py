@@ -97,15 +97,25 @@ def _metric(page, part):
     return float(value)
 
 
-@pytest.fixture(scope="module")
-def network(tmp_path_factory):
-    stack = Stack(tmp_path_factory.mktemp("damage"), replicas=3, mds_options=("--copysets", "1"))
+def _network(folder):
+    stack = Stack(folder, replicas=3, mds_options=("--copysets", "1"))
     with contextlib.ExitStack() as held:
         held.enter_context(pytest.MonkeyPatch.context()).setenv("COPYGATE_LOCAL_READS", "off")
         found = Network(stack, held)
         held.enter_context(stack)
         stack.create_volume("disk", "4G")
         yield found
+
+
+@pytest.fixture(scope="module")
+def network(tmp_path_factory):
+    yield from _network(tmp_path_factory.mktemp("damage"))
+
+
+@pytest.fixture
+def own_network(tmp_path):
+    """For a test that moves replicas or leaves the chunkservers stopped."""
+    yield from _network(tmp_path)
 
 
 def within(marker, offset=0, *, request, beside=b""):
@@ -218,8 +228,8 @@ def test_buffer_that_keeps_changing_is_written_and_read(network):
             changer.join()
 
 
-def test_replicas_are_identical_after_damaged_replication_and_copies(network):
-    stack, data = network.stack, os.urandom(8 * BLOCK)
+def test_replicas_are_identical_after_damaged_replication_and_copies(own_network):
+    network, stack, data = own_network, own_network.stack, os.urandom(8 * BLOCK)
 
     def settled():
         return all(
@@ -230,6 +240,7 @@ def test_replicas_are_identical_after_damaged_replication_and_copies(network):
         )
 
     with network.open("disk") as volume:
+        volume.pwrite(os.urandom(MIB), 0)  # block_mask() expects a copy of 64 blocks with data
         with network.damaging(within(data[:16], request=True, beside=b"CGRS")):
             volume.pwrite(data, 0)
         with network.damaging(within(b"CGRS", 64, request=True)):  # the term

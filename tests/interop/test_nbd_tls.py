@@ -44,7 +44,7 @@ FLAGS = struct.pack(">I", 3)
 @pytest.fixture(scope="module")
 def store(tmp_path_factory):
     with Stack(tmp_path_factory.mktemp("store")) as stack:
-        for name in ("keyed", "certified", "upgraded"):
+        for name in ("keyed", "certified", "upgraded", "flooded"):
             stack.create_volume(name, "1G")
         yield stack
 
@@ -221,7 +221,9 @@ def test_relay_releases_clients_that_vanish(certified):
         wait_until(lambda: len(list(threads.iterdir())) == 1, "the end of the client's thread")
 
 
-def test_unfinished_handshakes_are_bounded_and_closed(store, keyed):
+def test_unfinished_handshakes_are_bounded_and_closed(store, tmp_path):
+    # After the flood, a shared server would omit the refusals of the next test from its audit log.
+    keyed = Keyed(store, "flooded", tmp_path)
     raise_open_files()
     working = connect(keyed.uri())
     with contextlib.ExitStack() as stack:
