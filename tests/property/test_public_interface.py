@@ -133,8 +133,9 @@ def test_opening_without_a_server_ends_in_time_with_a_sentence(
 
 @pytest.mark.parametrize("mode", [OWN_THREAD, FOREIGN_LOOP])
 def test_open_stops_trying_after_its_timeout(core: tuple, mode: int) -> None:
-    """Attempts are 100 ms apart: the default timeout of 10 s would allow about a hundred."""
+    """A slow machine makes fewer attempts. The default timeout of 10 s would allow dozens."""
     ffi, lib = core
+    timeout_ms, shortest_pause_ms = 300, 50  # jitter cuts up to half off the pause of 100 ms
     with hanging_up() as attempts:
         result, client = create(core, attempts.address.encode(), mode)
         assert result == 0
@@ -142,11 +143,11 @@ def test_open_stops_trying_after_its_timeout(core: tuple, mode: int) -> None:
         path = ffi.new("char[]", b"/nowhere")
         options.struct_size = ffi.sizeof("struct cg_volume_options")
         options.path = path
-        options.open_timeout_ms = 300
+        options.open_timeout_ms = timeout_ms
         volume = ffi.new("struct cg_volume **")
         assert lib.cg_volume_open(client, options, volume, ffi.NULL, 0) == -errno.ETIMEDOUT
         lib.cg_client_destroy(client)
-    assert attempts.count <= 5
+    assert attempts.count <= timeout_ms // shortest_pause_ms + 1
 
 
 @pytest.mark.parametrize("path", [None, b"", b"/", b"//", b"a/../b", b"x" * 5000, b"\xff\xfe"])
