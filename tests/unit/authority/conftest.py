@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from support.secured import wait_for_tls
+from support.waiting import LIMIT_S
 
 from gateway.api.security import Security
 from gateway.api.users import Users
@@ -81,6 +82,13 @@ def private_defaults(tmp_path, monkeypatch):
     monkeypatch.setenv("COPYGATE_RUN_FOLDER", str(tmp_path / "run"))
     monkeypatch.delenv(identity.VARIABLE, raising=False)
     monkeypatch.setattr(identity, "SYSTEM_DIRECTORY", tmp_path / "system")
+
+
+@pytest.fixture(autouse=True)
+def _long_deadlines(monkeypatch):
+    """After their expiry, a renewal is skipped or a refusal loses its reason."""
+    monkeypatch.setattr("gateway.base.renewal.TIMEOUT_S", LIMIT_S)
+    monkeypatch.setattr("gateway.client.link.PROBE_TIMEOUT_S", LIMIT_S)
 
 
 @pytest.fixture

@@ -5,6 +5,7 @@ import asyncio
 from types import SimpleNamespace
 
 import pytest
+from support.waiting import LIMIT_S
 
 from gateway.errors import AccessError, UnavailableError, UnsupportedError
 from gateway.iscsi import space
@@ -97,7 +98,7 @@ async def test_space_is_unknown_without_a_status_and_a_failing_target_blocks_no_
     targets = {"a": SimpleNamespace(update_luns=fail), "b": SimpleNamespace(update_luns=record)}
     client = client_of(cluster(OK), *[error("no status")] * 9)
     task = asyncio.create_task(space.keep_reporting(client, targets, lambda: {"/v": volume()}))
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(LIMIT_S):
         assert [await sent.get(), await sent.get()] == ["space=ok:7:3", "space=unknown"]
     task.cancel()
 

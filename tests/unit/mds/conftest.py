@@ -31,18 +31,23 @@ ROOT_PASSWORD = "correct horse"  # noqa: S105
 
 class Clock:
     """The monotonic clock advances only in move(), so no lease or heartbeat expires on a slow
-    machine. The wall clock is the real one plus the same offset."""
+    machine. The wall clock is the real one plus the same offset, until freeze()."""
 
     def __init__(self) -> None:
         self.ahead_us = 0
         self.set_back_us = 0
         self._started_ms = time.monotonic_ns() // 1_000_000
+        self._frozen_ns = 0
 
     def now_us(self) -> int:
-        return time.time_ns() // 1000 + self.ahead_us - self.set_back_us
+        return (self._frozen_ns or time.time_ns()) // 1000 + self.ahead_us - self.set_back_us
 
     def now_ms(self) -> int:
         return self._started_ms + self.ahead_us // 1000
+
+    def freeze(self) -> None:
+        """From here on, the wall clock also advances only in move()."""
+        self._frozen_ns = time.time_ns()
 
     def set_back(self, seconds: float) -> None:
         """The wall clock alone."""
@@ -67,6 +72,13 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
 
     monkeypatch.setattr(holes.Promises, "hold", hold_and_advance)
     return made
+
+
+@pytest.fixture(autouse=True)
+def _long_deadlines(monkeypatch: pytest.MonkeyPatch) -> None:
+    """These run on the real clock, and their expiry changes a result."""
+    monkeypatch.setattr("gateway.client.link.PROBE_TIMEOUT_S", LIMIT_S)
+    monkeypatch.setattr("gateway.mds.conditions.LOAD_S", LIMIT_S)
 
 
 @pytest.fixture

@@ -159,6 +159,7 @@ async def test_root_needs_its_signature(mds):
     ("skew_s", "granted"), [(14, True), (-14, True), (16, False), (-16, False)]
 )
 async def test_signature_dated_too_far_off_is_refused(mds, skew_s, granted):
+    mds.clock.freeze()
     date = mds.clock.now_us() + skew_s * 1_000_000
     request = ns.ListDirRequest(
         fileName="/", owner="root", date=date, signature=sign("correct horse", "root", date)
@@ -168,7 +169,8 @@ async def test_signature_dated_too_far_off_is_refused(mds, skew_s, granted):
 
 
 async def test_refused_signature_names_the_skew(mds):
-    for skew_s, says in ((61, r"6[01]\.\d s ahead of"), (-61, r"6[12]\.\d s behind")):
+    mds.clock.freeze()
+    for skew_s, says in ((61, r"61\.0 s ahead of"), (-61, r"61\.0 s behind")):
         async with mds.client_of("root", "correct horse", skew_s=skew_s) as root:
             with pytest.raises(AccessError, match=says):
                 await root.list()

@@ -200,11 +200,14 @@ def test_root_without_a_password_is_refused_at_once():
 
 
 def test_server_is_imported_quickly():
-    script = "import gateway.mds.server, time; print(time.process_time())"
-    spent = min(
-        float(subprocess.check_output([sys.executable, "-P", "-c", script])) for _ in range(3)
-    )
-    assert spent < 1.0, "copygate up has two seconds in all"
+    """The import makes about 320,000 function calls, and with the web server's over a million."""
+    script = """
+import cProfile
+profile = cProfile.Profile().run("import gateway.mds.server")
+print(sum(entry.callcount for entry in profile.getstats()))
+"""
+    calls = int(subprocess.check_output([sys.executable, "-P", "-c", script]))
+    assert calls < 1_000_000, "copygate up has two seconds in all"
 
 
 async def test_store_can_be_backed_up_while_the_server_works(mds, tmp_path):
@@ -297,9 +300,12 @@ async def test_servers_that_are_all_slow_are_waited_for(monkeypatch):
 async def test_slow_leader_is_asked_once_and_left_only_for_a_successor(monkeypatch, is_replaced):
     monkeypatch.setattr("gateway.client.servers.TRY_S", 0.02)
     slow_calls, looks, release = [], [], asyncio.Event()
+    listing = ns.ListDirRequest(fileName="/", owner="alice", date=1)
 
     async def slow(request, _):
-        slow_calls.append(request)
+        # If the successor takes longer than TRY_S too, this server is asked whether it leads.
+        if len(looks) < 3 or request == listing.SerializeToString():
+            slow_calls.append(request)
         await release.wait()
         return ns.ListDirResponse(statusCode=ns.kOK, next="first").SerializeToString()
 
@@ -324,9 +330,8 @@ async def test_slow_leader_is_asked_once_and_left_only_for_a_successor(monkeypat
     try:
         for server in running:
             await server.start()
-        request = ns.ListDirRequest(fileName="/", owner="alice", date=1)
         name = "/curve.mds.CurveFSService/ListDir"
-        response, _ = await servers.call(name, request, ns.ListDirResponse)
+        response, _ = await servers.call(name, listing, ns.ListDirResponse)
         assert response.next == ("" if is_replaced else "first")
         assert servers.current == addresses[is_replaced]
         assert len(slow_calls) <= 1
@@ -358,6 +363,9 @@ async def test_a_command_asks_all_servers_before_it_pauses(monkeypatch, interval
             return grpc.unary_unary_rpc_method_handler(answer)
 
     monkeypatch.setattr("gateway.client.servers.Backoff", Counted)
+    monkeypatch.setattr(
+        "gateway.client.servers.TRY_S", LIMIT_S
+    )  # a search for the leader pauses too
     follower = grpc.aio.server(handlers=[Everything()])
     port = follower.add_insecure_port("127.0.0.1:0")
     await follower.start()

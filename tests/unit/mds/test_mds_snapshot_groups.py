@@ -25,7 +25,13 @@ pytestmark = pytest.mark.asyncio
 
 
 @pytest.fixture
-async def writers(mds):
+def long_hold(monkeypatch):
+    """The server waits for writers that are slow to pause, and does not start another attempt."""
+    monkeypatch.setattr("gateway.mds.shared.groups.HOLD_S", LIMIT_S)
+
+
+@pytest.fixture
+async def writers(mds, long_hold):
     """Of /a and /b."""
     for path in ("/a", "/b", "/idle"):
         await mds.client.create_volume(path, GIB)
@@ -125,7 +131,7 @@ async def test_what_makes_no_group_is_refused_at_once(mds, writers):
 
 
 @pytest.mark.parametrize("owned", [False, True])
-async def test_all_who_share_a_volume_hold_still_for_its_snapshot(mds, owned):
+async def test_all_who_share_a_volume_hold_still_for_its_snapshot(mds, long_hold, owned):
     await mds.client.create_volume("/disk", GIB)
     made = [await Writer(mds, "/disk").open()] if owned else []  # they joined the one who has it
     made += [await Writer(mds, "/disk").open(shares=True) for _ in range(2)]
@@ -143,12 +149,14 @@ async def test_all_who_share_a_volume_hold_still_for_its_snapshot(mds, owned):
         assert all(w.was_held > held for w, held in zip(made, before, strict=True))
 
 
-async def test_one_of_those_who_share_a_volume_may_be_dead(mds):
+async def test_one_of_those_who_share_a_volume_may_be_dead(mds, long_hold, monkeypatch):
+    finish = Snapshots.finish  # the only wait that includes the dead writer
+    monkeypatch.setattr(Snapshots, "finish", lambda self, info, _: finish(self, info, deadline=0))
     await mds.client.create_volume("/disk", GIB)
     await Writer(mds, "/disk").open(shares=True)
     mds.clock.move(60)
     async with watching([await Writer(mds, "/disk").open(shares=True) for _ in range(2)]) as made:
-        taken = await mds.client.create_snapshot("/disk@x", wait_s=5)
+        taken = await mds.client.create_snapshot("/disk@x")
         assert taken.is_pending, "it may be cut off from us, and write on"
         assert all(w.was_held for w in made)
 
