@@ -33,7 +33,7 @@ def test_up_prints_a_link_and_takes_its_server_along(tmp_path):
         browser = Http(up.ready["web"])
         browser("GET /volumes", 401)
         assert browser.log_in(up.ready["web_login"]).ok
-        assert "Healthy" in browser.get("/").text
+        wait_until(lambda: "Healthy" in browser.get("/").text, "a healthy cluster")
         assert up.uri in browser.get("/connect/disk?via=nbd").text
         up.daemon.kill()
         wait_until(lambda: not tcp_accepts(int(browser.url.rpartition(":")[2])))
@@ -175,7 +175,7 @@ def test_restored_metadata_revives_no_login(stack, tmp_path):
 
 
 def test_login_survives_a_failover(etcd, tmp_path):
-    options = ("--etcd-prefix", "web-failover")
+    options = ("--etcd-prefix", "web-failover", "--leader-lease", "60")
     with Stack(tmp_path, etcd=etcd.endpoints, mds_options=options) as stack, Web(stack) as web:
         api = web.api()
         api("POST /volumes", 201, name="kept", size="4M")

@@ -135,6 +135,7 @@ async def test_records_that_take_long_to_read_are_waited_for(shared):
 async def test_who_waits_for_records_gets_them_from_the_next_member_that_is_watched(shared):
     config = shared("a")
     client, keys = EtcdClient(config.etcd), Keys(config.etcd_prefix)
+    await client.revision()  # retries until it is connected, which try_txn does not
     follower = Follower(config.store, client, keys)
     follower.start()
     first = await client.try_txn(et.TxnRequest(success=[put(keys.batch, b"1")]))
@@ -154,6 +155,7 @@ async def test_who_waits_for_records_gets_them_from_the_next_member_that_is_watc
 async def test_only_what_a_leader_writes_while_it_serves_is_known_to_be_up_to_date(shared):
     config = shared("a")
     client, keys = EtcdClient(config.etcd), Keys(config.etcd_prefix)
+    await client.revision()  # retries until it is connected, which try_txn does not
     follower = Follower(config.store, client, keys)
     mark = keys.record(Space.CLUSTER, MARK)
 

@@ -5,6 +5,7 @@ import asyncio
 from dataclasses import replace
 
 import pytest
+from support.waiting import LIMIT_S
 
 from gateway.errors import BusyError, ConfigError, CopygateError, ExistsError, NotFoundError
 from gateway.mds.election import EtcdElection
@@ -29,7 +30,7 @@ async def moved(mds, etcd, tmp_path):
         "store": tmp_path / backup.COPY,
         "etcd": mds.etcd,
         "etcd_prefix": mds.prefix,
-        "leader_lease_s": 2,
+        "leader_lease_s": int(LIMIT_S / 2),
     }
     yield mds
     if mds.server.term is None:
@@ -37,7 +38,7 @@ async def moved(mds, etcd, tmp_path):
 
 
 async def names(mds):
-    await mds.client.wait_ready(10)
+    await mds.client.wait_ready(LIMIT_S)
     return {volume.name for volume in await mds.client.list("/")}
 
 

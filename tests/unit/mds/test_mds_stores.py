@@ -74,7 +74,9 @@ class InEtcd:
         await self.close()
         folder = self.folder / str(len(self.opened))
         folder.mkdir()
-        config = MdsConfig(store=folder / "view", etcd_prefix=f"{self.folder}")
+        config = MdsConfig(
+            store=folder / "view", etcd_prefix=f"{self.folder}", leader_lease_s=int(LIMIT_S / 2)
+        )
         self.opened.append(EtcdElection(config, self.etcd, lambda: "here"))
         store = await self.opened[-1].lead()
         store._journal = Journal(store._journal)
@@ -143,7 +145,7 @@ async def held(store):
     together."""
     gate, begun = threading.Event(), threading.Event()
     task = asyncio.create_task(store.run(lambda txn: (begun.set(), gate.wait(LIMIT_S))))
-    await asyncio.to_thread(begun.wait, 30)
+    await asyncio.to_thread(begun.wait, LIMIT_S)
 
     async def release():
         await asyncio.sleep(0)  # who was made a task before this asks now

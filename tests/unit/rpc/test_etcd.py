@@ -121,6 +121,7 @@ async def test_nobody_answers(etcd):
 
 async def test_history_that_is_gone_is_told(etcd):
     client = EtcdClient(EtcdConfig(etcd.endpoints))
+    await client.revision()  # retries until it is connected, which try_txn does not
     first = (await client.try_txn(put(b"h"))).header.revision
     await client.try_txn(put(b"h"))
     await client.compact(first + 1)
