@@ -42,6 +42,7 @@ def test_empty_gateway_does_not_remove_an_export_with_several(api, secured):
 def test_change_applies_only_to_the_export_that_was_seen(api):
     for name in ("seen", "extra"):
         api("POST /volumes", 201, name=name, size="4M")
+    exports_before = api("GET /exports")["total"]
     iqn = api("PATCH /exports/seen", acl=ACL)["iqn"]
     stale = f"?if_revision={api('GET /exports/seen')['revision']}"
     api(f"PATCH /exports/seen{stale}", acl=[])
@@ -54,7 +55,7 @@ def test_change_applies_only_to_the_export_that_was_seen(api):
     api(f"DELETE /exports/seen{last}")
     api(f"PATCH /exports/seen{last}", 404, acl=ACL)
     api(f"PATCH /exports/extra{last}", 404, iqn=iqn)
-    assert api("GET /exports")["total"] == 0
+    assert api("GET /exports")["total"] == exports_before
 
 
 @pytest.mark.parametrize("role", ["gateway", "client", "monitor"])

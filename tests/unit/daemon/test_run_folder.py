@@ -24,6 +24,7 @@ def base(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     with tempfile.TemporaryDirectory(prefix="cg-", dir="/tmp") as folder:
         monkeypatch.setenv("COPYGATE_RUN_FOLDER", f"{folder}/run")
         monkeypatch.setattr(rf, "SYSTEM", Path(folder) / "system")
+        monkeypatch.setattr(rf, "_taken", set())
         yield Path(folder) / "run"
 
 
