@@ -3,10 +3,14 @@
 // Makes large allocations cheap under ASan, which maps fresh memory for each. The page faults would
 // take most of the tests' time. Here freed blocks are reused, oldest first. What lies beyond the
 // requested size, and a freed block, are poisoned, so ASan reports an access as use-after-poison.
+//
+// It also supplies what ASan lacks of the C library's allocator: mallinfo2() counts, and new memory
+// is filled with a pattern.
 
 // For tail calls. The leak check exempts the blocks whose direct caller is the dynamic linker.
 #pragma GCC optimize("O2")
 
+#include <malloc.h>
 #include <pthread.h>
 #include <sanitizer/asan_interface.h>
 #include <stdbool.h>
@@ -17,8 +21,9 @@
 #define PAGE        4096U
 #define LARGE_MIN   ((size_t)32 << 10)
 #define LARGE_MAX   ((size_t)1 << 28)
-#define KEPT_MAX    256U // blocks of one size
-#define QUARANTINED 2U   // of them, the newest are not reused
+#define FILLED_MAX  ((size_t)64 << 10) // of a block; filling more takes too long
+#define KEPT_MAX    256U               // blocks of one size
+#define QUARANTINED 2U                 // of them, the newest are not reused
 // The allocator is called before ASan has its shadow memory.
 #define UNCHECKED __attribute__((no_sanitize("address", "undefined")))
 #define ALLOCATOR __attribute__((visibility("default"))) UNCHECKED
@@ -29,10 +34,11 @@ void *__interceptor_realloc(void *block, size_t size);
 void __interceptor_free(void *block);
 int __sanitizer_get_ownership(const volatile void *block);
 size_t __sanitizer_get_allocated_size(const volatile void *block);
+size_t __sanitizer_get_current_allocated_bytes(void);
 
-// A larger quarantine costs page faults too.
+// A larger quarantine costs page faults too. ASan fills the blocks below LARGE_MIN.
 ALLOCATOR __attribute__((weak)) const char *__asan_default_options(void) {
-    return "quarantine_size_mb=16";
+    return "quarantine_size_mb=16:max_malloc_fill_size=32768";
 }
 
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
@@ -69,7 +75,7 @@ UNCHECKED static size_t capacity_of(void *block) {
 static void *expose(char *block, size_t size, size_t capacity) {
     __asan_unpoison_memory_region(block, size);
     __asan_poison_memory_region(block + size, capacity + 1 - size);
-    return block;
+    return memset(block, 0xbe, size < FILLED_MAX ? size : FILLED_MAX);
 }
 
 static void *allocate(size_t size) {
@@ -115,6 +121,17 @@ ALLOCATOR void free(void *block) {
     if (capacity == 0 || !keep(block, capacity)) {
         __interceptor_free(block);
     }
+}
+
+// Only `uordblks` is set. A large block counts with its capacity.
+ALLOCATOR struct mallinfo2 mallinfo2(void) {
+    size_t used = __sanitizer_get_current_allocated_bytes();
+    take_lock();
+    for (unsigned index = 0; index < sizeof(freed) / sizeof(freed[0]); index++) {
+        used -= (freed[index].added - freed[index].taken) * (((size_t)1 << index) + 1);
+    }
+    drop_lock();
+    return (struct mallinfo2){.uordblks = used};
 }
 
 ALLOCATOR void *realloc(void *block, size_t size) {

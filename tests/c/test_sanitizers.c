@@ -1,8 +1,11 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
-// Each kind of defect fails a test of the sanitized build, also with asan_allocator.c.
+// Each kind of defect fails a test of the sanitized build, also with asan_allocator.c. That
+// allocator also counts the memory in use and fills new memory.
 #include <fcntl.h>
 #include <limits.h>
+#include <malloc.h>
+#include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/wait.h>
@@ -38,6 +41,20 @@ static void run(enum defect defect, size_t size) {
     number += defect == SIGNED_OVERFLOW;
 }
 
+// The later rounds reuse a freed block, if it is large.
+static bool is_counted_and_filled(size_t size) {
+    bool good = true;
+    for (int round = 0; round < 8; round++) {
+        size_t before = mallinfo2().uordblks;
+        block = malloc(size);
+        good = good && mallinfo2().uordblks >= before + size && block[size - 1] != 0;
+        block[size - 1] = 0;
+        release();
+        good = good && mallinfo2().uordblks == before;
+    }
+    return good;
+}
+
 // Reports are discarded, so they need no symbols.
 const char *__asan_default_options(void);
 __attribute__((visibility("default"))) const char *__asan_default_options(void) {
@@ -60,6 +77,12 @@ int main(void) {
                 fprintf(stderr, "wrong result for defect %d with %zu bytes\n", defect, sizes[i]);
                 failures++;
             }
+        }
+    }
+    for (size_t size = 60; size <= 60000; size *= 1000) {
+        if (!is_counted_and_filled(size)) {
+            fprintf(stderr, "a block of %zu bytes is not counted or not filled\n", size);
+            failures++;
         }
     }
     return failures > 0;

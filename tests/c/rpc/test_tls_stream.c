@@ -225,10 +225,15 @@ static size_t client_hello(uint8_t *out, size_t size) {
     return (size_t)length;
 }
 
-// Sanitizers have their own allocator, for which this is 0.
+size_t __sanitizer_get_current_allocated_bytes(void);
+
 static size_t heap_bytes(void) {
-    struct mallinfo2 info = mallinfo2();
+#ifdef __SANITIZE_THREAD__
+    return __sanitizer_get_current_allocated_bytes();
+#else
+    struct mallinfo2 info = mallinfo2(); // under ASan, that of asan_allocator.c
     return info.uordblks + info.hblkhd;
+#endif
 }
 
 enum { STALLED = 1000 };
@@ -269,8 +274,10 @@ static void thousand_handshakes_cost_bounded_memory_and_expire(void **state) {
     uint64_t began = cg_now_ns();
     stall(fds);
     assert_int_equal(stats().pending, STALLED);
-    print_message("%zu bytes for each handshake\n", (heap_bytes() - heap) / STALLED);
-    assert_true(heap_bytes() - heap < STALLED * (64U << 10));
+    size_t bytes_each = (heap_bytes() - heap) / STALLED;
+    print_message("%zu bytes for each handshake\n", bytes_each);
+    // The lower bound shows that the measure sees the server's allocations.
+    assert_in_range(bytes_each, sizeof(struct cg_connection), (64U << 10) - 1);
     while (stats().pending > 0) {
         assert_true(cg_now_ns() - began < 10 * CG_NS_PER_S); // simulated time
         (void)send(fds[1], "x", 1, MSG_NOSIGNAL);            // progress does not extend the limit
