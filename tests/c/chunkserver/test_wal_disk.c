@@ -29,6 +29,7 @@ struct progress {
     uint64_t checkpoint; // lsn
     uint64_t first;      // index of the first record at or above the checkpoint
     uint64_t fetched;    // batches read back
+    bool reporting;      // a sanitizer has found a defect
 };
 
 struct slot {
@@ -54,6 +55,20 @@ static void require(int condition, const char *what) {
         fprintf(stderr, "test_wal_disk: %s: %s\n", what, strerror(errno));
         _exit(1);
     }
+}
+
+// The sanitizers call these before they print a report, which takes longer than a child lives.
+__attribute__((visibility("default"))) void __asan_on_error(void);
+__attribute__((visibility("default"))) void __ubsan_on_report(void);
+
+void __asan_on_error(void) {
+    if (progress != NULL) {
+        progress->reporting = true;
+    }
+}
+
+void __ubsan_on_report(void) {
+    __asan_on_error();
 }
 
 static int check_record(void *context, uint64_t lsn, const struct cg_wal_record *record,
@@ -176,15 +191,18 @@ static void one_round(const char *folder, enum cg_reactor_backend backend, int r
     }
     // Every other time not before it has come to reading back, however slow the machine is.
     uint64_t fetched = progress->fetched;
-    for (uint64_t end = patience_deadline();
-         round % 2 == 1 && progress->fetched == fetched && patience_left(end);) {
+    for (uint64_t end = patience_deadline(); round % 2 == 1 && progress->fetched == fetched &&
+                                             !progress->reporting && patience_left(end);) {
         usleep(1000);
     }
     usleep((useconds_t)(5000 + round * 7919 % 60000));
-    kill(pid, SIGKILL);
+    if (!progress->reporting) {
+        kill(pid, SIGKILL);
+    }
     int status;
     require(waitpid(pid, &status, 0) == pid, "waitpid");
-    require(WIFSIGNALED(status) && WTERMSIG(status) == SIGKILL, "the child failed");
+    require(WIFSIGNALED(status) && WTERMSIG(status) == SIGKILL && !progress->reporting,
+            "the child failed");
 }
 
 int main(int argc, char **argv) {
