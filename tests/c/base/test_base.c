@@ -225,6 +225,7 @@ static void check_small_buffers_share_a_huge_page(void) {
         assert_int_equal(small[i]->data[small[i]->capacity - 1], i + 1);
         cg_buffer_unref(i == 7 ? NULL : small[i]);
     }
+    assert_true(resident_bytes(page, HUGE_PAGE) > HUGE_PAGE / 2);
     // Large ones need the memory, of which the remaining buffer keeps little.
     struct cg_buffer *large[15];
     for (int i = 0; i < 15; i++) {

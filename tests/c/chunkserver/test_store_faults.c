@@ -284,6 +284,7 @@ static void each_allocation_that_fails_costs_a_moment(void **state) {
         fail_count = 1 + nth % 7 * 5;
         counting = true;
         use(&s);
+        assert_true(allocations > 0); // the wrappers see the store's allocations
         reached = allocations > fail_from;
         check_used(&s);
         counting = false;

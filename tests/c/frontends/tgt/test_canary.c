@@ -62,6 +62,14 @@ static void a_known_tgtd_is_accepted(void **state) {
     free(lu);
 }
 
+// The C library's allocator rounds a size up. That of ASan does not.
+static void a_rounded_size_is_accepted(void **state) {
+    (void)state;
+    struct scsi_lu *lu = made_by_tgtd(24);
+    assert_null(bs_canary(lu, &store));
+    free(lu);
+}
+
 static void another_size_is_refused(void **state) {
     (void)state;
     struct scsi_lu *lu = made_by_tgtd(4096);
@@ -97,6 +105,7 @@ static void every_other_difference_is_refused(void **state) {
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(a_known_tgtd_is_accepted),
+        cmocka_unit_test(a_rounded_size_is_accepted),
         cmocka_unit_test(another_size_is_refused),
         cmocka_unit_test(every_other_difference_is_refused),
     };
