@@ -600,10 +600,10 @@ static void poll_until(struct cg_reactor *reactor, int fd, const int *flag, int 
 }
 
 static void settle(struct cg_reactor *reactor, int fd) {
-    for (int i = 0; i < 20 && readable(fd, 0); i++) {
+    for (int i = 0; readable(fd, 0); i++) {
+        assert_true(i < 20);
         assert_true(cg_reactor_progress(reactor) >= 0);
     }
-    assert_false(readable(fd, 0));
 }
 
 static void *post_later(void *argument) {

@@ -24,6 +24,7 @@
 #include "base/clock.h"
 #include "base/crc32c.h"
 #include "base/log.h"
+#include "base/reactor.h"
 #include "chunkserver/chunkserver.h"
 #include "chunkserver/copyset/dedup.h"
 #include "chunkserver/ops/op.h"
@@ -80,6 +81,8 @@ static void start_node(struct fixture *f, unsigned i) {
         .folder = node->folder,
         .listen = node->address[0] != '\0' ? node->address : "127.0.0.1:0",
         .wal_bytes = 64U << 20,
+        // Threads wait for the disk, which stops the clock. With io_uring it would run meanwhile.
+        .reactor_backend = CG_REACTOR_EPOLL,
     };
     int result = cg_chunkserver_start(&options, &node->server, error, sizeof(error));
     if (result != 0) {
@@ -384,17 +387,14 @@ static void who_does_not_lead_says_who_does(void **state) {
     }
 }
 
-// It is held until the new leader is known, which is sooner than a client could find it out. A
-// round in which a busy disk makes the election outlast the hold shows nothing, and does not count.
+// It is held until the new leader is known, which is sooner than a client could find it out.
 static void a_request_during_a_hand_over_is_redirected_to_the_new_leader(void **state) {
     struct fixture *f = *state;
     uint8_t data[4096] = {0};
     curve_chunkserver_ChunkRequest write = request_of(TYPE(WRITE), 1, 0, sizeof(data));
     write.has_sn = true;
     write.sn = 1;
-    uint64_t end = patience_deadline();
-    for (unsigned round = 0, in_time = 0; in_time < 6; round++) {
-        assert_true(patience_left(end));
+    for (unsigned round = 0; round < 6; round++) {
         write_block(f, 1, 0, round);
         await_equal(f);
         unsigned from = leader(f);
@@ -406,11 +406,9 @@ static void a_request_during_a_hand_over_is_redirected_to_the_new_leader(void **
             0, cg_chunkserver_transfer(f->node[from].server, POOL, COPYSET, f->node[to].id));
         curve_chunkserver_CHUNK_OP_STATUS status =
             wire_chunk(f->node[from].fd, "WriteChunk", &write, data, sizeof(data), &f->reply);
-        if (cg_now_ns() - began_ns < CG_HOLD_NS) {
-            assert_int_equal(CG_STATUS(REDIRECTED), status);
-            assert_string_equal(address, f->reply.chunk.redirect);
-            in_time++;
-        }
+        assert_in_range(cg_now_ns() - began_ns, 0, CG_HOLD_NS - 1);
+        assert_int_equal(CG_STATUS(REDIRECTED), status);
+        assert_string_equal(address, f->reply.chunk.redirect);
     }
 }
 

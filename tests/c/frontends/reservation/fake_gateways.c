@@ -516,6 +516,13 @@ bool host_initiator_port(const struct bs_lun *lun, uint64_t session,
 
 // --- The world
 
+// Replaces the C library's function. Time stands still, so only a test makes a deadline pass.
+int clock_gettime(clockid_t clock, struct timespec *time) {
+    (void)clock;
+    *time = (struct timespec){.tv_sec = 1000};
+    return 0;
+}
+
 void fake_begin(uint64_t first, bool keeps_state) {
     seed = first * 0x9e3779b97f4a7c15ULL + 1;
     mds_keeps = keeps_state;
