@@ -8,6 +8,7 @@ from dataclasses import replace
 
 import pytest
 from support.groups import World
+from support.waiting import eventually
 
 from gateway.mds.copysets.changes import FAR_BEHIND
 from gateway.mds.schedulers import watch
@@ -114,7 +115,10 @@ async def test_a_replica_whose_new_place_falls_silent_gets_another(mds):
     assert five.replicas
 
 
-async def test_leaders_are_spread(four):
+async def test_leaders_are_spread(four, monkeypatch):
+    """The test runs the rounds: any that outpace the heartbeats would move leaders in circles."""
+    run_round = four.mds.server.term.service.scheduler.round
+    monkeypatch.setattr(Scheduler, "round", lambda _: asyncio.sleep(0))
     for group in four.groups.values():
         group.leader = min(group.voters, key=lambda m: m & 0xFFFFFFFF)
         group.term += 1
@@ -123,13 +127,19 @@ async def test_leaders_are_spread(four):
         counts = Counter(group.leader & 0xFFFFFFFF for group in four.groups.values())
         return sorted(counts[server.id] for server in four.servers)
 
+    async def is_even_after_a_round():
+        await run_round()
+        await four.beat(2)  # the first transfers the leaders, and the second reports them
+        four.caught_up()
+        return led() == [3, 3, 3, 3]
+
     assert led() != [3, 3, 3, 3]
     four.mds.clock.move(REPORTED_S)
     await four.beat(2)
     four.mds.clock.move(REPORTED_S - 5)
     await four.beat(2)
     four.mds.clock.move(5)
-    await four.until(lambda: led() == [3, 3, 3, 3], "each leads as many")
+    await eventually(is_even_after_a_round, "each leads as many")
 
 
 def change(**fields):
