@@ -1,5 +1,5 @@
 project('copygate', 'c', 'cython',
-  version: '0.6.0',
+  version: '0.7.0',
   license: 'BSD-3-Clause',
   meson_version: '>=1.4',
   default_options: [
