@@ -154,10 +154,11 @@ test-all: $(INTEGRATION_NEEDS) fio-engine $(if $(filter no,$(VM)),,$(VM_NEEDS)) 
 test-failed: $(QUICK_NEEDS) $(BUILD)/plain/build.ninja ## Only the tests that failed in the last run
 	@$(RUN_TESTS) --failed -- $(PYTEST_ARGS)
 
-test-seeds: $(TEST_NEEDS) ## The property tests with a new seed, or with SEED
+# With loadfile, one worker runs all tests of a file, so the seed alone determines their order.
+test-seeds: $(TEST_NEEDS) ## New examples for the property tests and a new order for the quick tests, or those of SEED
 	@echo "To repeat this run: make test-seeds SEED=$(SEED)"
-	PYTHONHASHSEED=$(SEED) $(BIN)/pytest -m hypothesis --hypothesis-profile=explore \
-		--hypothesis-seed=$(SEED) $(PYTEST_ARGS)
+	PYTHONHASHSEED=$(SEED) $(BIN)/pytest -m "hypothesis or quick" -n$(JOBS) --dist=loadfile \
+		--randomly-seed=$(SEED) --hypothesis-profile=explore --hypothesis-seed=$(SEED) $(PYTEST_ARGS)
 
 surface: $(UNIT_NEEDS) ## Add new commands, keys, functions and metrics to the listing of the public surface
 	PYTHONPATH=tests $(BIN)/python -P -m compat.surface $(SURFACE_ARGS)

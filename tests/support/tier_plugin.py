@@ -17,6 +17,11 @@ def pytest_addoption(parser):
     parser.addoption("--phase", choices=tiers.PHASES, help="run only the tests of this phase")
 
 
+def pytest_configure(config):
+    for tier in tiers.TIERS:
+        config.addinivalue_line("markers", f"{tier}: set from tests/tiers.toml, for use with -m")
+
+
 def pytest_ignore_collect(collection_path, config):
     """Every worker imports every collected file, so this skips the files of other runs."""
     wanted = config.getoption("--tier")
@@ -36,7 +41,8 @@ def pytest_collection_modifyitems(config, items):
     for item in items:
         item.user_properties.append(("id", item.nodeid))  # JUnit's own names are not pytest's ids
         _extend_timeout(item)
-        tier = table.tier_of(item.nodeid)
+        if tier := table.tier_of(item.nodeid):
+            item.add_marker(tier)
         # A test without a tier is kept in every run, where it fails.
         in_phase = config.getoption("--phase") in (None, table.phase_of(item.nodeid))
         (kept if in_phase and (tier is None or tier in wanted) else dropped).append(item)

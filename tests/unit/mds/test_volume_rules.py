@@ -277,7 +277,8 @@ async def test_operation_without_a_row_is_refused(client, monkeypatch):
     path = await volume_in(client, None)
     with pytest.raises(InvalidArgumentError, match="no rule"):
         await client.call(ns.GetFileInfoRequest(fileName=path, operation="DEFRAGMENT"))
-    monkeypatch.delitem(volume_rules.TABLE, Op.RESIZE)
+    rows = {operation: row for operation, row in TABLE.items() if operation is not Op.RESIZE}
+    monkeypatch.setattr(volume_rules, "TABLE", rows)
     with pytest.raises(InvalidArgumentError, match="no rule"):
         await client.resize(path, 2 * GIB)
 

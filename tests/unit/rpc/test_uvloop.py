@@ -20,6 +20,15 @@ from gateway.rpc.service import Reply, methods_of
 SERVICE = pb.DESCRIPTOR.services_by_name["FileService"]
 
 
+@pytest.fixture(autouse=True)
+def _restore_signals():
+    """A closed uvloop keeps its handlers, so later tests could not be interrupted."""
+    handlers = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)}
+    yield
+    for number, handler in handlers.items():
+        signal.signal(number, handler)
+
+
 @pytest.mark.parametrize("transport", ["tcp", "unix"])
 def test_daemon_answers_calls_until_a_signal_ends_it(transport, tmp_path):
     answers, release = [], asyncio.Event()
