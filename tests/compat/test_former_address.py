@@ -19,6 +19,7 @@ from support import isolation, pki
 from support.process import Daemon, says
 from support.tools import CLEAN_ENV, COPYGATE, run
 from support.user_program import build, values
+from support.waiting import wait_until
 
 from gateway.nbd.nbdkit import find_plugin
 
@@ -101,7 +102,9 @@ def machine(running: Machine) -> Iterator[Machine]:
 
 def assert_no_fallback(machine: Machine, reason: str, identity: str = "none") -> None:
     machine.run(COPYGATE, "--mds", FORMER, "--identity", identity, "volume", "info", "v", status=8)
-    assert reason in machine.nbdkit("c", "timeout=1", f"identity={identity}", status=1).stderr
+    # Every start must fail. One that stalls for its whole timeout cannot name the reason.
+    options = ("timeout=1", f"identity={identity}")
+    wait_until(lambda: reason in machine.nbdkit("c", *options, status=1).stderr, reason)
 
 
 def test_nbdkit_plugin_falls_back_to_the_local_socket(machine: Machine, plugin: str) -> None:

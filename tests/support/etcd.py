@@ -67,15 +67,17 @@ class Etcd:
         return self.ctl("endpoint", "health").returncode == 0
 
     def leader(self) -> int:
-        """The number of the member that leads."""
-        found = json.loads(self.ctl("endpoint", "status", "--write-out=json").stdout)
-        members = {one["Endpoint"]: one["Status"] for one in found}
-        return next(
-            i
-            for i, endpoint in enumerate(self.endpoints)
-            if endpoint in members
-            and members[endpoint]["leader"] == members[endpoint]["header"]["member_id"]
-        )
+        """The number of the member that leads. Waits for the end of an election."""
+
+        def leading() -> list[str]:
+            found = json.loads(self.ctl("endpoint", "status", "--write-out=json").stdout or "[]")
+            return [
+                one["Endpoint"]
+                for one in found or ()
+                if one["Status"].get("leader") == one["Status"]["header"]["member_id"]
+            ]
+
+        return self.endpoints.index(wait_until(leading, "a leader of etcd")[0])
 
     def ctl(self, *words: str, value: str = "") -> "subprocess.CompletedProcess[str]":
         """etcdctl; a ``value`` may be longer than a word."""
