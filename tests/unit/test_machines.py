@@ -18,6 +18,17 @@ def needed(found):
     return {int(one.name[-1]): " ".join(one.obstacles) for one in described if one.obstacles}
 
 
+def changed(found, field, which, **changes):
+    """Changes the entries with these indexes in a list of the status."""
+    entries = enumerate(getattr(found.status, field))
+    entries = tuple(replace(one, **changes) if i in which else one for i, one in entries)
+    return replace(found, status=replace(found.status, **{field: entries}))
+
+
+def permanence(found, *stopping):
+    return [one.is_permanent for one in switch_off.obstacles(found, stopping)]
+
+
 def test_healthy_cluster_can_do_without_any_machine():
     described = machines.describe(survey(versions={2: "0.5.0"}))
     assert [one.name for one in described] == [f"node{n}" for n in range(1, 6)]
@@ -91,3 +102,84 @@ def test_open_volume_needs_its_machine_unless_it_has_another_way():
     found = needed(survey(status=status))
     assert found.keys() == {5}
     assert "/guest" in found[5]
+
+
+def test_no_machine_may_stop_while_the_metadata_is_not_fit():
+    assert len(needed(survey(status=replace(survey().status, not_fit="outdated")))) == 5
+
+
+@pytest.mark.parametrize(
+    ("field", "service", "failure"),
+    [
+        ("metadata_servers", ("mds", "10.0.0.1:6700"), {"problem": "no answer"}),
+        ("file_services", ("fs", "10.0.0.1:6730"), {"state": "offline"}),
+    ],
+)
+def test_last_running_server_of_its_kind_is_needed(field, service, failure):
+    assert permanence(changed(survey(), field, [1], **failure), service) == []
+    assert permanence(changed(survey(), field, [1, 2], **failure), service) == [False]
+    status = survey().status
+    only_one = replace(status, **{field: getattr(status, field)[:1]})
+    assert permanence(survey(status=only_one), service) == [True]
+
+
+def test_standby_counts_only_for_its_own_file_service():
+    found = changed(survey(), "file_services", [0], name="other")
+    assert needed(found).keys() == {1}
+    assert needed(changed(found, "file_services", [0], needed=False)) == {}
+
+
+def test_outage_elsewhere_does_not_make_a_machine_needed():
+    assert 5 not in needed(survey(down=[1, 2], placement=[(11, 21, 31)]))
+
+
+def test_replica_that_is_cut_off_or_copies_does_not_count():
+    cut_off = changed(survey(placement=[(11, 21, 31)]), "chunkservers", [0], self_check="refused")
+    assert needed(cut_off).keys() == {2, 3}
+    copying = copyset(11, 21, 31)
+    copying.members[0].copying = True
+    assert needed(survey(copysets=[copying])).keys() == {2, 3}
+
+
+def test_waiting_helps_a_copyset_only_if_it_has_three_replicas():
+    disk = "chunkserver", "11"
+    assert permanence(survey(placement=[(11, 21)]), disk) == [True]
+    assert permanence(survey(down=[21]), disk) == [False]
+
+
+def test_active_gateway_that_a_host_has_not_reached_is_still_a_path():
+    active, standby = gateway(1, state="active"), gateway(2)
+    active.targets[0].logins.SetInParent()
+    standby.targets[0].logins.sessions.add(initiator="iqn.2026-11.test:host")
+    assert needed(survey(gateways=[active, standby])) == {}
+
+
+def test_failed_disk_degrades_its_machine_until_it_is_retired():
+    failed = changed(survey(), "chunkservers", [9], disk_error="input/output error")
+    assert machines.describe(failed)[4].state == "degraded"
+    retired = machines.describe(changed(failed, "chunkservers", [9], retiring=True))[4]
+    assert (retired.state, retired.used, retired.capacity) == ("online", 10, 100)
+
+
+def test_only_a_running_service_can_need_a_restart():
+    found = changed(survey(), "daemons", [0], needs_restart=True)
+    assert [one.name for one in machines.describe(found) if one.needs_restart] == ["node1"]
+    assert not machines.describe(changed(found, "chunkservers", [0], online=False))[0].needs_restart
+
+
+def test_services_follow_the_name_that_the_disks_give_their_machine():
+    found = changed(survey(), "chunkservers", [0, 1], server="alpha")
+    first, *others = machines.describe(found)
+    assert (first.name, len(first.services), len(others)) == ("alpha", 6, 4)
+
+
+def test_address_that_two_machines_report_names_neither():
+    found = changed(survey(), "chunkservers", [0], address="10.0.0.2:6712")
+    assert [len(one.services) for one in machines.describe(found)] == [6, 6, 5, 2, 2]
+
+
+def test_server_without_disks_is_one_machine():
+    status = survey().status
+    found = survey(status=replace(status, chunkservers=status.chunkservers[2:]))
+    first = machines.describe(found)[0]
+    assert (first.name, len(first.services)) == ("node1", 4)

@@ -23,11 +23,14 @@ class Cluster:
 
     def __init__(self):
         self.store, self.now_ms, self.term, self.last = MemoryStore(), 1_000_000, 1, 100
-        self.liveness = Liveness(30_000, 1_800_000, 3000, started_ms=self.now_ms)
+        self.restart_mds()
         self.running, self.full = {1, 2, 3, 4}, set()
         self.behind = {}  # by copyset and member: the fields of its MemberProgress
         self.store.run(self._fill)
         self.run(1)
+
+    def restart_mds(self):
+        self.liveness = Liveness(30_000, 1_800_000, 3000, started_ms=self.now_ms)
 
     @staticmethod
     def _fill(txn):
@@ -91,6 +94,24 @@ class Cluster:
         fields["sent_bytes"] = fields.get("sent_bytes", 0) + sent
         fields["left_bytes"] += written - sent
 
+    def begin_move(self):
+        """Moves a replica of copyset 1 from chunkserver 3 to 4, and returns the new member."""
+
+        def begin(txn):
+            record = get_record(txn, Space.COPYSETS, copysets.key(1, 1), st.CopysetRecord)
+            changes.begin(txn, record, (4, 3), st.ChangeRecord.LOST, 1)
+            return changes.get(txn, record).add
+
+        return self.store.run(begin)
+
+    def retire(self, chunkserver):
+        def mark(txn):
+            record = get_record(txn, Space.CHUNKSERVERS, u32(chunkserver), st.ChunkserverRecord)
+            record.retiring = True
+            put_record(txn, Space.CHUNKSERVERS, u32(chunkserver), record)
+
+        self.store.run(mark)
+
 
 @pytest.fixture
 def cluster():
@@ -107,9 +128,12 @@ def test_replica_that_lacks_one_entry_and_stands_still_is_a_fault(cluster):
     assert [m.lagging for m in cluster.listed()[1].members] == [False, False, True]
     [step] = found.next
     assert "restart chunkserver 3" in step
+    assert any("not advancing" in fault for fault in found.faults)
     cluster.term += 1  # a new leader knows nothing of it
     cluster.behind[2, 3] = {"match_index": 0}
     assert cluster.run(3) == {"degraded"}
+    cluster.behind[2, 3] = {"match_index": 99}  # its first answer is no progress
+    assert cluster.run(1) == {"degraded"}
     cluster.behind.clear()
     assert cluster.run(1) == {"healthy"}
     assert cluster.status().repair is None
@@ -231,23 +255,26 @@ def test_catching_up_from_the_log_is_measured(cluster):
 
 def test_copy_from_an_earlier_release_has_no_figures_and_is_not_stalled(cluster):
     cluster.needs_copy(1)
+    cluster.run(1)
+    assert "earlier release" in str(cluster.status().repair)
     cluster.needs_copy(2, left_bytes=GIB)
     cluster.run(120)
     assert str(cluster.status().repair) == "2 replicas, at least 1 GiB left, 0 B/s, time unknown"
     assert not cluster.status().repair.stalls
+    cluster.run(5, lambda: cluster.copy(2))
+    assert cluster.status().repair.rate
+    assert cluster.status().repair.seconds_left is None
 
 
 def test_rebuild_counts_the_replicas_that_have_no_disk_yet(cluster):
-    def begin(txn):
-        record = get_record(txn, Space.COPYSETS, copysets.key(1, 1), st.CopysetRecord)
-        changes.begin(txn, record, (4, 3), st.ChangeRecord.LOST, 1)
-        return changes.get(txn, record).add
-
     cluster.running.remove(3)
     cluster.now_ms += 1_800_000
     cluster.run(1)
     assert (cluster.status().repair.replicas, cluster.status().repair.left) == (3, 3 * GIB)
-    member = cluster.store.run(begin)
+    member = cluster.begin_move()
+    cluster.behind[1, member] = {"match_index": 0, "left_bytes": 4096}  # it has not answered yet
+    cluster.run(1)
+    assert cluster.status().repair.left == 3 * GIB
     cluster.needs_copy(1, member, left_bytes=GIB)
     cluster.run(1)
     cluster.run(32, lambda: cluster.copy(1, member, 16 * MIB))
@@ -260,3 +287,123 @@ def test_one_full_disk_refuses_new_data_only_while_another_member_is_away(cluste
     cluster.running.remove(3)
     cluster.run(5)
     assert (cluster.status().state, cluster.status().copysets.full) == ("full", 3)
+    cluster.running.remove(2)
+    cluster.full.clear()
+    cluster.run(5)
+    assert cluster.status().copysets.full == 0, "a lost majority is no lack of space"
+    assert not any(one.blocked for one in cluster.listed())
+
+
+def test_member_that_never_answered_is_late(cluster):
+    cluster.behind[1, 3] = {"heard_ms_ago": None}
+    assert cluster.run(1) == {"degraded"}
+
+
+def test_replica_far_behind_stays_late_under_a_new_mds_and_a_new_leader(cluster):
+    cluster.last = 100_000
+    cluster.behind[1, 3] = {"match_index": 100}
+    cluster.restart_mds()
+    assert cluster.run(1) == {"degraded"}
+    cluster.term += 1
+    cluster.behind[1, 3] = {"match_index": 0}
+    assert cluster.run(1) == {"degraded"}
+
+
+def test_io_continues_while_a_majority_advances(cluster):
+    cluster.last = 100_000
+    cluster.behind[1, 2] = {"match_index": 99}
+    fields = cluster.behind[1, 3] = {"match_index": 100}
+    cluster.running.remove(2)
+    cluster.run(15, lambda: fields.update(match_index=fields["match_index"] + 1))
+    assert cluster.status().state == "degraded"
+    assert not any(one.blocked for one in cluster.listed())
+
+
+def test_stall_names_the_unreachable_replica_and_promises_no_end(cluster):
+    cluster.needs_copy(1, left_bytes=GIB)
+    cluster.behind[2, 3] = {"match_index": 99, "left_bytes": 4096}
+    cluster.run(3, lambda: cluster.copy(1))
+    assert cluster.status().repair.seconds_left
+    cluster.needs_copy(3, left_bytes=GIB, heard_ms_ago=20_000)
+    cluster.run(11, lambda: cluster.copy(1))
+    repair = cluster.status().repair
+    [stall] = repair.stalls
+    assert (stall.replicas, stall.copyset, stall.unheard) == (2, "1-3", True)
+    assert repair.seconds_left is None
+
+
+def test_time_spent_on_a_copy_is_no_stall_of_the_log_after_it(cluster):
+    cluster.needs_copy(1, left_bytes=MIB)
+    cluster.run(20)
+    cluster.behind[1, 3] = {"match_index": 0, "left_bytes": 4096}
+    cluster.run(1)
+    assert not cluster.status().repair.stalls
+
+
+@pytest.mark.parametrize(
+    "then",
+    [
+        pytest.param({}, id="caught up"),
+        pytest.param({"match_index": 90, "left_bytes": 4096}, id="log"),
+        pytest.param(
+            {"match_index": 0, "copying": True, "sent_bytes": 10 * MIB, "left_bytes": GIB},
+            id="next round",
+        ),
+    ],
+)
+def test_end_of_a_round_keeps_the_rate(cluster, then):
+    cluster.needs_copy(1, left_bytes=50 * MIB)
+    cluster.needs_copy(2, left_bytes=GIB)
+    cluster.run(4, lambda: cluster.copy(1))
+    cluster.behind[1, 3] = then
+    cluster.run(1)
+    repair = cluster.status().repair
+    assert (repair.rate, repair.outpaced) == (10 * MIB, ())
+
+
+def test_first_figures_of_a_leader_are_no_progress(cluster):
+    cluster.last = 100_000
+    cluster.needs_copy(1, left_bytes=GIB)
+    cluster.behind[2, 3] = {"match_index": 0, "left_bytes": GIB, "heard_ms_ago": None}
+    cluster.run(1)
+    cluster.behind[2, 3] = {"match_index": 50_000, "left_bytes": GIB // 2}
+    cluster.run(1)
+    cluster.term += 1
+    cluster.needs_copy(1, left_bytes=GIB // 2, sent_bytes=MIB)
+    cluster.run(1)
+    assert cluster.status().repair.rate == 0
+
+
+def test_later_repair_of_a_disk_is_measured_anew(cluster):
+    cluster.needs_copy(1, left_bytes=GIB)
+    cluster.run(3, lambda: cluster.copy(1))
+    cluster.behind.clear()
+    cluster.run(1)
+    cluster.now_ms += 600_000
+    cluster.needs_copy(1, left_bytes=GIB)
+    cluster.run(1)
+    assert cluster.status().repair.rate is None
+    cluster.run(3, lambda: cluster.copy(1, sent=MIB))
+    assert cluster.status().repair.rate == MIB
+
+
+def test_replicas_of_a_silent_disk_count_once_it_is_being_replaced(cluster):
+    cluster.retire(2)  # it still runs
+    cluster.running.remove(3)
+    cluster.run(5)
+    cluster.behind[1, 2] = {"match_index": 99}
+    cluster.run(1)
+    assert cluster.status().repair is None
+    cluster.begin_move()
+    assert cluster.status().repair.replicas == 1
+    cluster.retire(3)
+    assert cluster.status().repair.replicas == 3
+
+
+def test_copyset_without_a_leader_is_not_being_repaired(cluster):
+    cluster.needs_copy(1, left_bytes=GIB)
+    cluster.retire(1)
+    cluster.run(1)
+    cluster.running.remove(1)
+    cluster.run(5)
+    assert cluster.status().repair is None
