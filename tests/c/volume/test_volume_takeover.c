@@ -3,6 +3,8 @@
 // Who writes a volume: those who only look disturb nobody, and chunkservers that are down do not
 // keep it closed.
 #include "bench.h"
+#include "volume/claim.h"
+#include "volume/loop/volume.h"
 
 static unsigned raises(struct bench *bench) {
     return fake_count(&bench->fake, "IncreaseFileEpoch");
@@ -214,6 +216,89 @@ static void epoch_is_not_raised_until_each_copyset_has_a_majority(void **state) 
     bench_end(bench);
 }
 
+static void repeated_answers_of_a_server_count_once(void **state) {
+    (void)state;
+    struct bench *bench = bench_of_copysets(UINT32_MAX, 1, 7);
+    bench->fake.replicas = 1; // all three have to answer
+    fake_down(&bench->fake, fake_peer(&bench->fake, 2), true);
+    char error[256];
+    assert_int_equal(try_open(bench, 0, 0, error, sizeof(error)), -ETIMEDOUT);
+    bench_end(bench);
+}
+
+static void takeover_fails_if_a_chunkserver_has_a_newer_epoch(void **state) {
+    (void)state;
+    struct bench *bench = bench_of_copysets(7, 7, 7);
+    bench->fake.store_epoch = 100;
+    char error[256];
+    assert_int_equal(try_open(bench, 0, 0, error, sizeof(error)), -ESTALE);
+    bench_end(bench);
+}
+
+static void failed_probe_raises_no_epoch_on_an_earlier_release(void **state) {
+    (void)state;
+    struct bench *bench = bench_of_copysets(UINT32_MAX, 7, 7);
+    open_volume(bench, CG_OPEN_ON_WRITE, 300);
+    pthread_mutex_lock(&bench->fake.lock);
+    bench->fake.has_writer = true;
+    pthread_mutex_unlock(&bench->fake.lock);
+    fake_down(&bench->fake, fake_peer(&bench->fake, 1), true);
+    fake_down(&bench->fake, fake_peer(&bench->fake, 2), true);
+    assert_int_equal(cg_trim(bench->volume, 4096, 0), -ETIMEDOUT);
+    pthread_mutex_lock(&bench->fake.lock);
+    unsigned updates = bench->fake.updates;
+    uint64_t epoch = bench->fake.store_epoch;
+    pthread_mutex_unlock(&bench->fake.lock);
+    assert_true(updates > 0);
+    assert_int_equal(epoch, 0);
+    bench_end(bench);
+}
+
+static enum fake_verdict delay_raises(struct fake_seen *seen) {
+    seen->delay_ms = is(seen, "IncreaseFileEpoch") ? 1200 : 0;
+    return FAKE_SERVE;
+}
+
+// The two calls of the metadata server together take longer than the 2 s of the open.
+static void takeover_gets_time_to_finish_after_its_probe(void **state) {
+    (void)state;
+    struct bench *bench = bench_of_copysets(7, 7, 7);
+    bench->fake.has_writer = true;
+    set_hook(bench, delay_raises);
+    open_volume(bench, 0, 0);
+    bench_end(bench);
+}
+
+static enum fake_verdict write_during_probe(struct fake_seen *seen) {
+    if (is(seen, "UpdateEpoch")) {
+        seen->fake->epoch = 9;
+    }
+    return FAKE_SERVE;
+}
+
+static enum fake_verdict claim_and_write_during_probe(struct fake_seen *seen) {
+    if (is(seen, "UpdateEpoch")) {
+        cg_volume_claim(CG_CONTAINER_OF(seen->fake, struct bench, fake)->volume, 3);
+    }
+    return write_during_probe(seen);
+}
+
+// The handle is at position 3 in the open order, and the other client at 9.
+static void probe_does_not_overrule_a_later_client_that_writes_meanwhile(void **state) {
+    (void)state;
+    for (int renumbered = 0; renumbered < 2; renumbered++) {
+        struct bench *bench = bench_of_copysets(7, 7, 7);
+        bench->fake.has_writer = true;
+        open_volume(bench, CG_OPEN_ON_WRITE, 0);
+        bench->volume->first_write.number = 3;
+        bench->volume->first_write.renumbered = renumbered;
+        set_hook(bench, renumbered ? write_during_probe : claim_and_write_during_probe);
+        assert_int_equal(cg_trim(bench->volume, 4096, 0), -ESTALE);
+        assert_int_equal(bench->fake.raises, 0);
+        bench_end(bench);
+    }
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(who_only_reads_leaves_the_writer_alone),
@@ -227,6 +312,11 @@ int main(void) {
         cmocka_unit_test(success_of_all_servers_is_no_answer_for_a_copyset_that_none_lists),
         cmocka_unit_test(servers_are_counted_if_one_is_of_an_earlier_release),
         cmocka_unit_test(epoch_is_not_raised_until_each_copyset_has_a_majority),
+        cmocka_unit_test(repeated_answers_of_a_server_count_once),
+        cmocka_unit_test(takeover_fails_if_a_chunkserver_has_a_newer_epoch),
+        cmocka_unit_test(failed_probe_raises_no_epoch_on_an_earlier_release),
+        cmocka_unit_test(takeover_gets_time_to_finish_after_its_probe),
+        cmocka_unit_test(probe_does_not_overrule_a_later_client_that_writes_meanwhile),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

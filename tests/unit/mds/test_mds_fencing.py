@@ -2,9 +2,13 @@
 """Whose answers prove that every copyset has an epoch, and when a takeover must probe first."""
 
 import pytest
+from support.disk_model import Model
 from support.groups import World
 
+from gateway.mds.copysets import changes, copysets
+from gateway.mds.store import Space, get_record, put_record, u32
 from gateway.proto import nameserver2_pb2 as ns
+from gateway.proto import store_pb2 as st
 
 GIB = 1 << 30
 ZONE_C = (7, 8, 9)
@@ -84,6 +88,11 @@ async def test_new_voter_does_not_vouch_for_epochs_from_before_it_joined(world):
     await increase_epoch(world.mds)
     await report(world, 2, (4,))
     assert await told(world) == 2
+    await world.mds.client.move_replica(key, 4, 1)
+    await world.until(lambda: 4 not in world.groups[key].voters_at(), "the move back")
+    await world.beat(4)
+    table = world.mds.server.term.service.context.table
+    assert table.newcomers(copysets.key(*key)).keys() == {1}, "a former voter vouches for nothing"
 
 
 async def test_probe_is_required_only_where_a_writer_would_be_fenced(racks):
@@ -98,3 +107,76 @@ async def test_probe_is_required_only_where_a_writer_would_be_fenced(racks):
     assert probe.copysets
     assert (await mds.client.info("/disk")).epoch == 2
     assert (await increase_epoch(mds, sessionID=taker, numbered=True)).fileInfo.epoch == 3
+
+
+async def test_no_probe_is_required_after_the_writer_has_closed(world):
+    mds = world.mds
+    await mds.client.create_volume("disk", GIB)
+    fenced, writer = [await open_session(mds) for _ in range(2)]
+    for session in (fenced, writer):
+        await increase_epoch(mds, sessionID=session, numbered=True)
+    assert (await increase_epoch(mds, sessionID=writer, canProbe=True)).fileInfo.epoch == 3
+    await mds.call(ns.CloseFileRequest(fileName="/disk", sessionID=writer), ns.CloseFileResponse)
+    taker = await open_session(mds)
+    raised = await increase_epoch(mds, sessionID=taker, numbered=True, canProbe=True)
+    assert (raised.statusCode, raised.mustProbe) == (ns.kOK, False)
+
+
+async def test_probe_is_required_until_libcurve_has_closed_the_volume(world):
+    """Its session has no epoch, and it closes without the session's ID."""
+    mds = world.mds
+    await mds.client.create_volume("disk", GIB)
+    opened = await mds.call(ns.OpenFileRequest(fileName="/disk"), ns.OpenFileResponse)
+    taker = await open_session(mds)
+    assert (await increase_epoch(mds, sessionID=taker, numbered=True, canProbe=True)).mustProbe
+    client = {"fileName": "/disk", "sessionID": "", "clientIP": "127.0.0.1", "clientPort": 9000}
+    refresh = ns.ReFreshSessionRequest(**client | {"sessionID": opened.protoSession.sessionID})
+    await mds.call(refresh, ns.ReFreshSessionResponse)
+    await mds.call(ns.CloseFileRequest(**client), ns.CloseFileResponse)
+    assert (await increase_epoch(mds, sessionID=taker, numbered=True, canProbe=True)).fileInfo.epoch
+
+
+async def test_takeover_leaves_out_lost_copysets_and_replaced_addresses(world):
+    def change(txn):
+        members = copysets.find(txn, 1, 1).members
+        # Copyset 2 has a leader, and copyset 3 is lost.
+        for number, known in ((2, ()), (3, ()), (4, members)):
+            record = st.CopysetRecord(
+                logical_pool_id=1, copyset_id=number, configuration_epoch=1, members=known
+            )
+            copysets.put(txn, record)
+        server = get_record(txn, Space.CHUNKSERVERS, u32(3), st.ChunkserverRecord)
+        server.port = changes.NO_PORT
+        put_record(txn, Space.CHUNKSERVERS, u32(3), server)
+
+    await world.mds.client.create_volume("disk", GIB)
+    await world.mds.server.term.service.context.store.run(change)
+    raised = await increase_epoch(world.mds)
+    assert [(one.first, one.count) for one in raised.copysets] == [(1, 2), (4, 1)]
+    assert [one.chunkServerID for one in raised.csLocs] == [1, 2]
+
+
+async def test_one_pool_does_not_answer_for_another(mds):
+    model = await Model(mds).start(2, default=3, other=1)
+    leader, *_ = [await model.add(zone) for zone in "abc"]
+    other = await model.add("d", pool="other")
+    await model.beat()
+    await mds.client.create_volume("disk", GIB)
+    mds.clock.move(5)
+    leader.alive = False
+    await model.beat()
+    assert len((await increase_epoch(mds)).csLocs) == 3
+    await other.beat(other, epoch_revision=1)
+    context = model.service.context
+    for pools, revision in (({2}, 1), ({1, 2}, 0)):
+        assert await context.store.run(lambda _, p=pools: context.epochs_told(p)) == revision
+
+
+async def test_linked_image_is_taken_over_without_a_probe(mds):
+    image = {"fsid": "f" * 36, "poolId": 0, "imageId": "10ab", "user": "admin", "name": "rbd/disk"}
+    await mds.client.call(ns.CreateLinkRequest(fileName="disk", link=image, length=GIB))
+    for epoch in (1, 2):
+        request = ns.OpenFileRequest(fileName="/disk", numbered=True, links=True)
+        session = (await mds.call(request, ns.OpenFileResponse)).protoSession.sessionID
+        raised = await increase_epoch(mds, sessionID=session, numbered=True, canProbe=True)
+        assert raised.fileInfo.epoch == epoch
