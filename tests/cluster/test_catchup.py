@@ -44,12 +44,15 @@ def trio(stack_factory: Callable[..., Stack]) -> Stack:
 
 @pytest.fixture
 def filled(trio: Stack) -> tuple[Stack, Writer]:
-    """A volume with some data in each chunk, a part of which is written all the time."""
+    """A volume with some data in each chunk, a part of which is written all the time.
+
+    Most of the data is in the chunks that are copied last, so a copy is unfinished for a long time.
+    """
     trio.create_volume("disk", str(SIZE))
     gateway = trio.gateway("disk")
     handle = connect(gateway.uri)
     for offset in range(SIZE // 2, SIZE, CHUNK):
-        handle.pwrite(os.urandom(2 * MIB), offset)
+        handle.pwrite(os.urandom(MIB // 4 if offset < SIZE * 3 // 4 else 4 * MIB), offset)
     close(handle)
     writer = Writer(gateway.uri, default_layout(SIZE // 2), seed=8).start()
     wait_until(lambda: writer.stats.acknowledged > 300, "load")
@@ -96,13 +99,15 @@ def test_a_copy_that_is_killed_again_and_again_is_completed(
     for daemon in stack.chunkservers:  # without a checkpoint, the log would supply the data
         daemon.stop()
         daemon.start()
-    target = stack.add_chunkserver()
+    target = stack.add_chunkserver("--copy-rate", "2M")
     stack.copygate("copyset", "move", "1-1", "--from", "1", "--to", "4")
     copy = stack.data_folders[3] / "chunks" / "1-1"
     for chunks in (2, 4, 6, 8):
         wait_until(lambda n=chunks: len(list(copy.glob("chunk_*"))) >= n, "some chunks")
         target.kill()
         assert (copy / "copy").exists(), "the replica is not marked as a copy"
+        if chunks == 8:
+            target.argv += ["--copy-rate", "100M"]
         target.start()
     wait_until(lambda: _members(stack, "1-1") == {2, 3, 4}, "the move", interval=0.2)
     writer.check()
