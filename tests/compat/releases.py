@@ -18,7 +18,7 @@ from pathlib import Path
 from support.tools import ROOT, run, which
 
 # Oldest first. Add each new release here.
-RELEASES = ("46a71d0", "ae6f73d", "f637c743", "40912317", "a93e1b36", "de8bc43a")
+RELEASES = ("46a71d0", "ae6f73d", "f637c743", "40912317", "a93e1b36", "de8bc43a", "266153f2")
 
 CACHE = ROOT / "build" / "releases"
 BUILD_TIMEOUT_S = 3600

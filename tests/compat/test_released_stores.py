@@ -186,7 +186,7 @@ def kill_during_migration(cluster: Cluster, moment: str) -> None:
 @pytest.mark.parametrize("moment", ["before_rename", "after_rename"])
 @pytest.mark.parametrize(
     ("release", "old_format"),
-    [("46a71d0", 1), ("f637c743", 2), ("40912317", 3), ("a93e1b36", 4), ("de8bc43a", 4)],
+    [("46a71d0", 1), ("f637c743", 2), ("40912317", 3), *((one, 4) for one in RELEASES[4:])],
     indirect=["release"],
 )
 def test_store_takes_large_overwrites_after_killed_migration(

@@ -5,6 +5,7 @@ Each tests/golden/cluster-COMMIT.tar.xz has identities, CSI records and a file s
 on, it also has shadow files, iSCSI exports, a Ceph link and web tokens. From a93e1b36 on, it also
 has patches, volume descriptions, a staged and a moved file system, a password and the daily
 report's history. From de8bc43a on, it also has a backup of file metadata with a deleted directory.
+From 266153f2 on, it also has the report of a failing disk.
 
 To write an archive, copy tests/compat into a built checkout of the release, and run as root:
 
@@ -29,6 +30,7 @@ from pathlib import Path
 import pytest
 from compat import exports, file_tree, patches, report_history, shadows, staged_files
 from gateway.proto.csi_records_pb2 import StagedRecord
+from support import smart
 from support.csi import MIB, block, controller, mount, status
 from support.forked import copygate_after
 from support.fs import Shares, needs_fuse
@@ -51,8 +53,8 @@ from gateway.library.connection import Connection
 from gateway.security.identity import VARIABLE, Identity
 
 # Newest first: pytest groups the tests of a cluster by the index of its parameter.
-ARCHIVES = ("de8bc43a", "a93e1b36", "40912317", "f637c743")
-DATA_FORMATS = {"de8bc43a": 4, "a93e1b36": 4, "40912317": 3, "f637c743": 2}
+ARCHIVES = ("266153f2", "de8bc43a", "a93e1b36", "40912317", "f637c743")
+DATA_FORMATS = {"266153f2": 4, "de8bc43a": 4, "a93e1b36": 4, "40912317": 3, "f637c743": 2}
 STORED = (
     *("mds", "mds-backup", "chunkserver", "fs-0", "fs-1", "identities", "staged", "backups", "key"),
     *("answers.json", "metadata-backups", exports.POOL_FILE, staged_files.BUCKET_FILE),
@@ -220,6 +222,7 @@ def make(archive):
             store_file_metadata_backup(shares)
             answers["tokens"] = store_web_tokens(stack)
             store_password(stack)
+            smart.report_disks(stack, smart.FAILING)
             answers["exports"] = exports.write(stack)
             answers["history"] = report_history.write(stack)
             patches.write(stack)
@@ -236,6 +239,7 @@ def make(archive):
 
 since_40912317 = pytest.mark.parametrize("stack", ARCHIVES[:-1], indirect=True)
 since_a93e1b36 = pytest.mark.parametrize("stack", ARCHIVES[:-2], indirect=True)
+since_266153f2 = pytest.mark.parametrize("stack", ARCHIVES[:-4], indirect=True)
 
 
 def unpack(commit, folder):
@@ -398,6 +402,14 @@ def test_password_logs_in_with_the_scope_of_its_user(stack):
 @since_a93e1b36
 def test_report_history_keeps_faults_capacity_and_load(stack, answers):
     report_history.compare(stack, answers["history"])
+
+
+@since_266153f2
+def test_disk_report_keeps_its_serial_number_and_verdict(stack):
+    [machine] = stack.copygate_json("machine", "list")
+    [disk] = stack.copygate_json("machine", "info", machine["name"])["disks"]
+    [device] = disk["devices"]
+    assert (device["serial"], device["health"]) == (smart.FAILING_SERIAL, "failing")
 
 
 @since_a93e1b36

@@ -15,6 +15,7 @@ HEADERS = {
     "40912317": ROOT / "tests/compat/headers/40912317.h.txt",
     "a93e1b36": ROOT / "tests/compat/headers/a93e1b36.h.txt",
     "de8bc43a": ROOT / "tests/compat/headers/a93e1b36.h.txt",  # unchanged
+    "266153f2": ROOT / "tests/compat/headers/266153f2.h.txt",
     "current": ROOT / "csrc/include/copygate.h",
 }
 _WARNINGS = ("-Wall", "-Wextra", "-Wpedantic", "-Wconversion", "-Wcast-qual", "-Werror")

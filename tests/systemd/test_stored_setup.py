@@ -3,73 +3,57 @@
 
 Each tests/golden/setup-COMMIT.tar.xz has Copygate's files of three machines: setup's state, the
 configuration, the units' drop-ins, identities, etcd, the disks and the NBD server's clients.
+From 266153f2 on, it also has a replaced disk, an export on all gateways, and the release's answers
+to its own command lines.
 
-To write an archive, copy tests/support and tests/systemd into a built checkout of the release, and
-run as root:
-
-    PYTHONPATH=tests .venv/bin/python -P tests/systemd/test_stored_setup.py ARCHIVE
-
-The keys in the archives protect nothing else. Their certificates expire from December 2036.
+support/stored_machines.py explains how to write an archive.
 """
 
 import json
 import sys
 import tempfile
 import tomllib
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from support.machine_clients import Mailbox
-from support.machines import HOST, Network, disk_options
+from support import stored_machines
+from support.machine_clients import Load, Mailbox
+from support.machines import HOST, disk_options
+from support.stored_machines import GUEST, SMALL_LOG, add_machines, each
 from support.tools import ROOT, run
 from support.waiting import LIMIT_S, wait_until
 
 pytestmark = pytest.mark.timeout(30 * LIMIT_S)
 
-ARCHIVES = ("de8bc43a",)
-# The copy turns preallocated space into holes.
-PACK = """
-mkdir /run/copy
-cd /
-cp -a --parents --sparse=always etc/copygate etc/systemd/system/copygate*.d \\
-    etc/systemd/system/*/copygate* var/lib/copygate* root/.config/copygate disks/_mnt_d* /run/copy
-cd /run/copy
-tar --sparse -cf /shared/$(cat /etc/hostname).tar *
-"""
-CONFIG = """\
+ARCHIVES = ("266153f2", "de8bc43a")
+CONFIG = f"""\
 # A comment of the administrator.
-[chunkserver]
-wal_size = "64M"
-[backup]
+{SMALL_LOG}[backup]
 key_file = "/etc/copygate/own.key"
 """
 KEY = "5a" * 32
-LOCAL = "nbd+unix:///guest?socket=/run/copygate/nbd.sock"
 # Over TCP a client is known by its address, which a reboot does not change.
 TCP = "127.0.0.1:10809"
 MAIL_STATE = "/var/lib/copygate-report/mail.json"
-LONG_LIFETIMES = """
-import datetime
-from gateway.mds.security import authority
-from gateway.setup import etcd
-authority.LIFETIME_S = authority.LIFETIME_MAX_S
-etcd.LIFETIME = datetime.timedelta(seconds=authority.LIFETIME_MAX_S)
-"""
-
-
-def each(machines, function):
-    with ThreadPoolExecutor() as pool:
-        list(pool.map(function, machines))
-
-
-def add_machines(network):
-    (network.shared / "backups").mkdir()
-    machines = network.add(1, 2, 3, disks=1)
-    share = "echo /shared/backups /mnt/backups none bind >>/etc/fstab"
-    each(machines, lambda one: one.run(f"{share}; mkdir /mnt/backups; mount /mnt/backups"))
-    machines[0].add_disk("/mnt/d2")
-    return machines
+REPLACE_DISK = "setup --replace-disk /mnt/d2"
+# The release runs these on node1. The archive has each line with its exit status and JSON keys.
+COMMAND_LINES = (
+    f"setup {disk_options(2)}",
+    "setup --backup-target /mnt/backups --dry-run",
+    "setup --new-token",
+    "setup --restart --dry-run",
+    "setup --remove-disk /mnt/d2 --dry-run",
+    "setup --remove-disk /mnt/d3",
+    "setup --remove node3 --dry-run",
+    "setup --address 10.0.0.21 --dry-run",
+    "setup --only-server --dry-run",
+    "setup --rebuild --dry-run",
+    "setup --replace-secrets --dry-run",
+    "setup --replace-secrets",
+    "setup --reset --yes",
+    "machine info node2 --check",
+    "iscsi export vol1 --all-gateways --network 10.0.0.0/24 --allow-remote --anyone",
+)
 
 
 def hold(machine, uri, pattern):
@@ -88,13 +72,18 @@ def state(machine):
     return found | {"config": tomllib.loads(machine.run("cat /etc/copygate/copygate.toml").stdout)}
 
 
+def answer(machine, words):
+    done = machine.run(f"copygate --json {words}", check=False)
+    return {"status": done.returncode, "keys": sorted(json.loads(done.stdout))}
+
+
 # ---- What the release does
 
 
 def set_up(machines):
     one, two, three = machines
+    stored_machines.hide_disk_ids(machines)
     for machine in machines:
-        machine.run("mount -t tmpfs none /sys/dev/block")  # hides the ID of the host's disk
         machine.run("mkdir -p /etc/copygate; cat >/etc/copygate/copygate.toml", CONFIG)
     one.run("install -m 600 -o copygate /dev/stdin /etc/copygate/own.key", KEY)
     three.run(f"echo LISTEN=tcp:{TCP} >/etc/copygate/nbd.env")
@@ -110,25 +99,35 @@ def set_up(machines):
     one.await_health()
 
 
+def replace_disk(machine):
+    machine.run("""
+        systemctl stop copygate-chunkserver@disk2
+        rm -r /mnt/d2/copygate
+    """)
+    assert machine.copygate(REPLACE_DISK)["changed"]
+    machine.await_health()
+
+
 def make(archive):
     with tempfile.TemporaryDirectory() as name:
-        network = Network(Path(name))
-        command = network.shared / "copygate"
-        command.write_text(command.read_text().replace("\nmain()", f"{LONG_LIFETIMES}main()"))
+        network = stored_machines.lasting_network(Path(name))
         with network, Mailbox(network):
             one, two, three = machines = add_machines(network)
             set_up(machines)
             one.copygate("volume create guest 32M")
-            one.run(f"qemu-io -f raw -c 'write -P 1 15M 2M' '{LOCAL}'")
+            one.copygate("volume create vol1 32M")
+            one.run(f"qemu-io -f raw -c 'write -P 1 15M 2M' '{GUEST}'")
+            replace_disk(one)
+            answers = {words: answer(one, words) for words in COMMAND_LINES}
+            (network.shared / "answers.json").write_text(json.dumps(answers, indent=1))
             hold(three, f"nbd://{TCP}/guest", 2)
-            one.run("systemctl start copygate-report")
+            one.run("systemctl start copygate-report copygate-mds-backup")
             each(machines, lambda machine: machine.run("systemctl stop 'copygate*.timer'"))
             three.run("systemctl stop copygate-nbd; ls /var/lib/copygate-nbd/clients-*")
             two.run(f"rm -f {MAIL_STATE}")
-            each(machines, lambda machine: machine.run("systemctl stop 'copygate*'"))
-            each(machines, lambda machine: machine.run(PACK))
+            stored_machines.pack(machines)
         names = (f"{machine.name}.tar" for machine in machines)
-        run("tar", "-C", network.shared, "-cJf", archive, *names, timeout=5 * LIMIT_S)
+        stored_machines.compress(archive, network.shared, ["answers.json", *names])
 
 
 # ---- What the current build finds
@@ -159,11 +158,27 @@ def check_settings(machines, stored):
 
 
 def check_lost_client_stays_fenced(one, three):
-    one.run(f"qemu-io -f raw -r -c 'read -P 2 0 4k' -c 'read -P 1 15M 2M' '{LOCAL}'")
-    hold(one, LOCAL, 3)
+    stored_machines.check_guest(one)
+    hold(one, GUEST, 3)
     returned = three.run(f"qemu-io -f raw -c 'write -P 4 0 4k' nbd://{TCP}/guest", check=False)
     assert "write failed" in returned.stdout, returned.stdout + returned.stderr
-    one.run(f"qemu-io -f raw -r -c 'read -P 3 0 4k' '{LOCAL}'")
+    one.run(f"qemu-io -f raw -r -c 'read -P 3 0 4k' '{GUEST}'")
+
+
+def check_command_lines(machine, answers):
+    for words, stored in answers.items():
+        found = answer(machine, words)
+        assert found["status"] == stored["status"], words
+        assert {*found["keys"]} >= {*stored["keys"]}, words
+
+
+def check_export(network, machines):
+    [export] = machines[0].copygate("iscsi list")["exports"]
+    [unit] = export["luns"]
+    portals = sorted(portal for one in export["gateways"] for portal in one["portals"])
+    assert portals == [f"{machine.address}:3260" for machine in machines]
+    with Load(network, export["iqn"], unit["lun"], portals) as load:
+        load.check()
 
 
 @pytest.mark.parametrize("commit", ARCHIVES)
@@ -171,15 +186,17 @@ def test_cluster_of_a_released_setup_keeps_its_data_settings_and_fences(network,
     run("tar", "-C", network.shared, "-xf", ROOT / f"tests/golden/setup-{commit}.tar.xz")
     with network:
         one, _, three = machines = add_machines(network)
-        each(machines, lambda machine: machine.run(f"tar -C / -xf /shared/{machine.name}.tar"))
+        stored_machines.unpack(machines)
         stored = {machine: state(machine) for machine in machines}
-        # The timers stay off, so that only the test runs their jobs.
-        start = "systemctl daemon-reload; systemctl start --no-block multi-user.target\n"
-        start += "systemctl stop 'copygate*.timer'"
-        each(machines, lambda machine: machine.run(start))
+        stored_machines.start(machines)
         one.await_health()
         check_settings(machines, stored)
         check_lost_client_stays_fenced(one, three)
+        if commit != "de8bc43a":
+            assert not one.copygate(REPLACE_DISK)["changed"]
+            check_export(network, machines)
+            one.await_health()
+            check_command_lines(one, json.loads((network.shared / "answers.json").read_text()))
 
         three.add_disk("/mnt/d2")
         assert three.copygate("setup --disk /mnt/d2")["survives_machine_loss"]
