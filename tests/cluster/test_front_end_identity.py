@@ -5,7 +5,6 @@ import asyncio
 import contextlib
 import itertools
 import math
-import socket
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -101,20 +100,12 @@ def test_iscsi_gateway_serves_with_its_identity_and_renews_it(tmp_path: Path) ->
             assert back.read_bytes() == DATA
 
 
-def adjacent_ports() -> tuple[int, int]:
-    """--to expects the MDS's gRPC port above its other port."""
-    while True:
-        port = free_port()
-        with socket.socket() as probe, contextlib.suppress(OSError):
-            probe.bind(("127.0.0.1", port + 1))
-            return port, port + 1
-
-
 def test_replication_needs_an_identity_of_the_destination(
     secured: SecuredStack, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     filled(secured, "sent")
-    ports = itertools.chain(adjacent_ports(), iter(free_port, None))
+    port = free_port()  # --to expects gRPC on the next one
+    ports = itertools.chain((port, port + 1), iter(free_port, None))
     monkeypatch.setattr("support.stack.free_port", lambda: next(ports))
     with SecuredStack(tmp_path) as second:
         command = ("replicate", "sent", "--to", second.mds_address)

@@ -39,7 +39,7 @@ def _own_ports() -> Iterator[int]:
     """Those below the ones that the kernel gives to connections, a share for each worker of pytest;
     from somewhere on, as another run may be under way."""
     worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
-    own = range(10000, 30000)[worker % 10 :: 10]
+    own = range(10000, 32000, 2)[worker % 10 :: 10]
     first = random.randrange(len(own))
     return itertools.cycle([*own[first:], *own[:first]])
 
@@ -48,12 +48,16 @@ _ports = _own_ports()
 
 
 def free_port() -> int:
-    """A TCP port of 127.0.0.1 that nobody listens on now, and that no call has returned for long: a
-    server that is to listen there may not run yet."""
+    """An unused TCP port of 127.0.0.1 that no recent call has returned.
+
+    The next port also belongs to the caller, because clients look for the MDS's gRPC there.
+    """
     for port in _ports:
-        with socket.socket() as probe, contextlib.suppress(OSError):
-            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            probe.bind(("127.0.0.1", port))
+        with contextlib.suppress(OSError):
+            for one in (port, port + 1):
+                with socket.socket() as probe:
+                    probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+                    probe.bind(("127.0.0.1", one))
             return port
     raise AssertionError("unreachable: the ports repeat for ever")
 
