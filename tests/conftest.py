@@ -47,6 +47,8 @@ settings.register_profile("seeded", settings.get_profile("explore"), derandomize
 def pytest_configure(config: pytest.Config) -> None:
     """Applies --hypothesis-profile, also where this file is loaded after Hypothesis has."""
     settings.load_profile(config.getoption("--hypothesis-profile") or "seeded")
+    if config.getoption("--randomly-seed", None) == "default":  # which would be a new one
+        config.option.randomly_seed = 1
     if hasattr(config, "workerinput"):
         # With autogroup scheduling, Linux divides the CPU among sessions, and each daemon of a test
         # has its own. After Ctrl-C, execnet interrupts the worker within five seconds.

@@ -183,3 +183,14 @@ def test_property_tests_are_seeded_by_default(pytestconfig):
     exploring = pytestconfig.getoption("--hypothesis-profile") == "explore"
     assert settings().derandomize != exploring
     assert (settings().database, settings().deadline) == (None, None)
+
+
+def test_order_is_shuffled_from_a_fixed_seed():
+    def order(*options):
+        collect = ("-Pm", "pytest", "--collect-only", "-q", "-p", "no:cacheprovider", __file__)
+        done = subprocess.check_output([sys.executable, *collect, *options], cwd=ROOT, text=True)
+        return [line for line in done.splitlines() if "::" in line]
+
+    default, in_file = order(), order("-p", "no:randomly")
+    assert default == order("--randomly-seed=1") != in_file
+    assert sorted(default) == sorted(in_file)
