@@ -10,6 +10,7 @@ import threading
 import pytest
 from support.advice import follow_advice
 from support.csi import session_of
+from support.forked import copygate_after
 from support.fs import Shares, needs_fuse, opened, raises_errno
 from support.fs_model import snapshot
 from support.tools import run, same
@@ -77,13 +78,24 @@ def test_the_capacity_gives_enospc_until_files_are_deleted(shares):
     shares.assert_clean("shared")
 
 
+NO_PERIODIC_MEASUREMENT = """
+import asyncio
+from gateway.fs.service import collector, room
+collector.Collector._measure = lambda *_: asyncio.sleep(0)
+room.MOUNT_WAIT_S = 600
+"""
+
+
 def test_a_full_pool_gives_enospc_and_loses_nothing(stack_factory, tmp_path):
+    """A fast machine fills the pool before the service's first periodic measurement."""
     (disk := tmp_path / "small").mkdir()
     run("mount", "-t", "tmpfs", "-o", "size=200m", "copygate-test", disk)
     try:
         options = ["--wal-size", "64M", "--reserve", "32M"]
         with Shares(stack_factory(data=disk / "disk", chunkserver_options=options)) as shares:
-            shares.service().start()
+            service = shares.service()
+            service.argv[:1] = copygate_after(NO_PERIODIC_MEASUREMENT)
+            service.start()
             shares.fs("create", "shared", "--trash", "none")
             point, other = shares.mount("shared"), shares.mount("shared")
             closed = fill(point)

@@ -282,6 +282,7 @@ class Requests:
             response = await self._run(request, make_room, argument)
         elif kind == "open_session":
             response = await self._sessions.open(name, argument, request.format)
+            await self._rooms.prepare_mount(response.descriptions[0].file_system)
         elif kind == "move_staged":
             response = await self._run(request, self._claims.move, argument)
         elif kind == "claim":

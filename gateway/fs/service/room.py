@@ -7,6 +7,8 @@ A mount commits any further write before it answers, so that the write itself ca
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import copy
 import time
 from collections import deque
 from collections.abc import Sequence
@@ -22,6 +24,8 @@ from gateway.proto import fs_pb2 as pb
 MARGIN = places.HEADROOM_BYTES // 2
 """For other users of a pool or a disk. The trash leaves more free, so it does not slow writes."""
 MEASURE_S, IDLE_S = 1.0, 5.0
+MOUNT_WAIT_S = 3.0
+"""A new mount does not wait longer for a measurement."""
 LAG = 4
 """Committed data can be missing from so many measurements."""
 
@@ -42,6 +46,7 @@ class _Place:
     measured_s: float = -IDLE_S
     committed: deque[int] = field(default_factory=lambda: deque([0], LAG))
     """The bytes since each of the latest measurements."""
+    measuring: asyncio.Lock = field(default_factory=asyncio.Lock)
 
 
 class Rooms:
@@ -53,13 +58,23 @@ class Rooms:
         self._by_name: dict[str, _Place] = {}
 
     async def measure(self, system: pb.FileSystem, *, is_mounted: bool) -> None:
+        if not system.place:  # the record of a new file system does not have it yet
+            system = copy.copy(system)
+            system.place = await asyncio.to_thread(places.identify, self._cluster, system)
         place = self._by_name[system.name] = self._places.setdefault(system.place, _Place())
         period_s = MEASURE_S if is_mounted else IDLE_S
-        if system.place and time.monotonic() >= place.measured_s + period_s:
-            place.measured_s = time.monotonic()
-            free = await asyncio.to_thread(places.free_bytes, self._cluster, system)
-            place.free = place.free if free is None else free
-            place.committed.append(0)
+        async with place.measuring:
+            if system.place and time.monotonic() >= place.measured_s + period_s:
+                place.measured_s = time.monotonic()
+                free = await asyncio.to_thread(places.free_bytes, self._cluster, system)
+                place.free = place.free if free is None else free
+                place.committed.append(0)
+
+    async def prepare_mount(self, system: pb.FileSystem) -> None:
+        """A place that was never measured sets no limit. The periodic measurement logs failures."""
+        with contextlib.suppress(CopygateError, OSError):
+            async with asyncio.timeout(MOUNT_WAIT_S):
+                await self.measure(system, is_mounted=True)
 
     def limit(self, name: str, room: int, committed: Sequence[pb.Chunk]) -> int:
         """Counts a commit, and reduces `room` to what the file system's place can take."""
