@@ -53,6 +53,8 @@ def full(shares, files):
     wait_until(lambda: refuses_writes(files[0].with_name("probe")), interval=0.2)
     yield lambda: shares.fs("set", "shared", "--capacity", "1T")
     shares.fs("set", "shared", "--capacity", "1T")
+    # Linux reports a failed write-back to the next syncfs, which could be another test's.
+    run("sync", "--file-system", files[0].parent, status=None)
 
 
 @pytest.mark.parametrize("flag", [os.O_SYNC, os.O_DSYNC, os.O_DSYNC | os.O_APPEND])
