@@ -103,11 +103,21 @@ def test_added_disks_restore_service_with_one_disk_full_and_another_lost(cluster
     for zone in ("z1", "z2"):
         stack.add_chunkserver("--zone", zone)
 
-    def is_rebuilt():
-        return all(c["state"] == "healthy" and not c["change"] for c in stack.copysets())
+    def has_left(chunkserver):
+        return not any(
+            c["change"] or chunkserver in (member["chunkserver"] for member in c["members"])
+            for c in stack.copysets()
+        )
 
-    wait_until(is_rebuilt, "copysets without the lost disk", interval=1, limits=3)
+    def is_rebuilt():
+        return has_left(2) and all(c["state"] == "healthy" for c in stack.copysets())
+
+    wait_until(lambda: has_left(1), "copysets without the full disk", interval=1, limits=3)
     assert write(stack, range(600, 640)) is None
+    # The rescue of some copysets can free enough space for another one to move its replica in the
+    # ordinary way. That one still waits for the lost disk to return.
+    stack.copygate("retire", "2")
+    wait_until(is_rebuilt, "copysets without the lost disk", interval=1, limits=3)
     stack.chunkservers[2].kill()  # the rebuilt replicas have everything
     verify(stack, 640)
 
