@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Collection
+from functools import partial
 
 from gateway import cancellation
 from gateway.api import recovery
@@ -51,7 +52,7 @@ def force(actions: Actions, agreed: Collection[str], lost: Collection[int]) -> N
         if not weak or (is_late and not ready):
             break
         if due := [c.copyset for c in ready if not (c.change and c.change.stage == "forcing")]:
-            as_admin(lambda admin: Copysets(admin).force(due))
+            as_admin(partial(_force_weak, due, lost))
         cancellation.sleep(1)
     if weak:
         raise BusyError(
@@ -59,6 +60,13 @@ def force(actions: Actions, agreed: Collection[str], lost: Collection[int]) -> N
             hint="start the chunkservers that `copygate status` names, or give up their data as "
             "in `copygate manual recovery`; then run this command again",
         )
+
+
+def _force_weak(names: Collection[str], lost: Collection[int], admin: Session) -> None:
+    """Each attempt lists again, because the MDS refuses a copyset whose forcing has just ended."""
+    copysets = Copysets(admin)
+    if weak := [c.copyset for c in copysets.list() if c.copyset in names and _is_weak(c, lost)]:
+        copysets.force(weak)
 
 
 def _online(copyset: Copyset, lost: Collection[int]) -> list[bool]:
