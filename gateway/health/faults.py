@@ -132,7 +132,7 @@ def of_pool(pool: Pool) -> Iterator[Problem]:
         yield Problem(
             f"pool {pool.name} lacks {pool.missing_replicas} of its "
             f"{pool.copysets * pool.replicas} replicas",
-            "wait until the replicas are copied: copygate cluster operators",
+            "check the progress of the copies: copygate cluster operators",
             key=f"replicas of {pool.name}",
         )
 
@@ -286,9 +286,11 @@ def of_repair(status: Status) -> Iterator[Problem]:
         yield Problem(what, hint, key=f"stalled {server.id}")
     for number in status.repair.outpaced:
         yield Problem(
-            f"chunkserver {number} copies no faster than the clients write",
-            f"limit the clients' writes, or let chunkserver {number} copy faster: check its link, "
-            "its disk and --copy-rate",
+            f"chunkserver {number} is not catching up: it copies no faster than the clients write, "
+            "or its copy keeps starting again",
+            f"chunkserver {number} is not catching up: check its log, link, disk and --copy-rate, "
+            "or limit the clients' writes; if any chunkserver runs an earlier release, upgrade it "
+            "or pause the deletion of snapshots",
             key=f"outpaced {number}",
         )
 

@@ -38,7 +38,8 @@ class Repair:
     unmeasured: int = 0
     """Replicas that are not in `left`, because their leaders run an earlier release."""
     outpaced: tuple[int, ...] = ()
-    """The chunkservers that copy no faster than the clients write."""
+    """The chunkservers that copy no faster than the clients write, or whose copies keep
+    starting again."""
     stalls: tuple[Stall, ...] = ()
 
     def __str__(self) -> str:
@@ -48,6 +49,9 @@ class Repair:
         parts.append(f"{'at least ' * bool(self.unmeasured)}{format_size(self.left)} left")
         if self.rate is not None:
             parts.append(f"{format_size(self.rate)}/s")
+        if self.outpaced:
+            names = ", ".join(map(str, self.outpaced))
+            return f"{', '.join(parts)}; not catching up: chunkserver {names}"
         if self.seconds_left is None:
             return ", ".join([*parts, "time unknown"])
         return ", ".join([*parts, f"about {format_period(self.seconds_left)}"])

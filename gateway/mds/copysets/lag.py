@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from gateway.mds.copysets.changes import FAR_BEHIND
@@ -25,6 +25,60 @@ WINDOW_MS = 60_000
 _SAMPLE_MS = 1000
 _GAP_MS = 5000
 """Of a longer time between two reports only this much counts: the reports were missing."""
+_SETBACKS = 3
+"""One more than two interruptions of a copy can cause."""
+_MARGIN = 0.05
+"""Rounds whose sizes differ by a smaller fraction count as equal."""
+_RECOVERED_MS = 30_000
+"""A member that has kept up for this long is not just between two rounds."""
+
+
+@dataclass(frozen=True, slots=True)
+class Rounds:
+    """The rounds of a member's state copy. An interrupted attempt counts as a round.
+
+    Every round advances while it runs, so only a comparison of rounds shows whether the copy will
+    end. The size of a round is what was sent plus what was left at its last report: the leader's
+    estimate at the beginning is too coarse.
+    """
+
+    sent_bytes: int = 0
+    left_bytes: int = 0
+    """Both are of the running round."""
+    last_size: int = 0
+    best_size: int | None = None
+    least_left: int | None = None
+    """How close to their end the rounds after the best one came."""
+    setbacks: int = 0
+    """The rounds since the last gain that were no smaller than their predecessors."""
+    gained_ms: int = 0
+    late_ms: int = 0
+    """When the member was last reported as late."""
+
+    @property
+    def is_endless(self) -> bool:
+        """Whether the rounds do not shrink. Short rounds vary too much to judge by a few."""
+        return self.setbacks >= _SETBACKS and self.late_ms - self.gained_ms >= WINDOW_MS
+
+    def after(self, progress: cl.MemberProgress, now_ms: int) -> Rounds:
+        """Takes in a report of a late member."""
+        sent, left = progress.sent_bytes, progress.left_bytes
+        new = self._end_round(now_ms) if sent < self.sent_bytes else self
+        if sent and new.least_left and left < new.least_left - _MARGIN * (sent + left):
+            new = replace(new, setbacks=0, gained_ms=now_ms)  # it is past the interruptions
+        return replace(new, sent_bytes=sent, left_bytes=left, late_ms=now_ms)
+
+    def _end_round(self, now_ms: int) -> Rounds:
+        left = self.left_bytes
+        size = self.sent_bytes + left
+        if self.best_size is None or size < (1 - _MARGIN) * self.best_size:
+            return Rounds(last_size=size, best_size=size, gained_ms=now_ms)
+        return replace(
+            self,
+            last_size=size,
+            least_left=left if self.least_left is None else min(left, self.least_left),
+            setbacks=self.setbacks + (size >= (1 - _MARGIN) * self.last_size),
+        )
 
 
 @dataclass(slots=True)
@@ -45,6 +99,8 @@ class Lag:
     """For how long it has received nothing, although its chunkserver is running."""
     shrinking_ms: int = 0
     """For how long the bytes left have not grown."""
+    rounds: Rounds = Rounds()
+    """Empty unless it is late."""
 
     @property
     def is_halted(self) -> bool:
@@ -79,6 +135,11 @@ class _Meter:
         self.seen_ms = self._moved_ms = self._gained_ms = now_ms
         self.rate: Rate | None = None
 
+    def excuse_loss(self, now_ms: int) -> None:
+        """A round has ended, so the estimate jumps. `Rounds` judges whether that is a fault."""
+        if not (self.rate and self.rate.is_outpaced):
+            self._gained_ms = now_ms
+
     def add(self, copied: int, gained: int, now_ms: int) -> None:
         self._copied += copied
         self._gained += gained
@@ -108,6 +169,7 @@ class Lags:
     def __init__(self, responds: Callable[[int, int], bool]) -> None:
         self._responds = responds
         self._lags: dict[tuple[int, int], Sequence[Lag]] = {}
+        self._rounds: dict[tuple[int, int], dict[int, Rounds]] = {}
         self._meters: dict[int, _Meter] = {}
         self._copied_ms: dict[int, int] = {}
 
@@ -146,7 +208,7 @@ class Lags:
             or member.copying
             or not member.HasField("heard_ms_ago")
         ]
-        if not behind and not before:
+        if not behind and not before and place not in self._rounds:
             return []
         same_term = previous is not None and previous.term == report.term
         known = {lag.progress.member_id: lag for lag in before}
@@ -167,8 +229,22 @@ class Lags:
         for member in report.progress if same_term else ():
             if (old := known.get(member.member_id)) and old.is_late:  # it has caught up
                 self._measure(old, old.left_bytes or 0, old.left_bytes or 0, now_ms)
+        late = [lag for lag in lags if lag.is_late]
+        if late or place in self._rounds:
+            self._follow_rounds(place, late, now_ms)
         self._lags[place] = lags
-        return [lag.chunkserver for lag in lags if lag.is_late]
+        return [lag.chunkserver for lag in late]
+
+    def _follow_rounds(self, place: tuple[int, int], late: Sequence[Lag], now_ms: int) -> None:
+        """The rounds outlast a change of leader, missing reports, and a short time on the log."""
+        before = self._rounds.pop(place, {})
+        kept = {i: one for i, one in before.items() if now_ms - one.late_ms < _RECOVERED_MS}
+        for lag in late:
+            member = lag.progress
+            rounds = before.get(member.member_id, lag.rounds)
+            lag.rounds = kept[member.member_id] = rounds.after(member, now_ms)
+        if kept:
+            self._rounds[place] = kept
 
     def _follow(self, old: Lag, lag: Lag, *, same_term: bool) -> None:
         now_ms = lag.seen_ms
@@ -190,6 +266,9 @@ class Lags:
             is_new_phase = lag.needs_copy != old.needs_copy
             if responds and not (is_copying or is_new_phase):
                 lag.idle_ms = old.idle_ms + elapsed_ms
+        meter = self._meters.get(lag.chunkserver)
+        if meter and lag.progress.sent_bytes < old.progress.sent_bytes:
+            meter.excuse_loss(now_ms)
         if old.is_late and responds and lag.left_bytes is not None:
             self._measure(old, copied, gained, now_ms)
 

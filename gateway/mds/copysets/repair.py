@@ -37,6 +37,7 @@ def report(
     }
     left: Counter[int] = Counter()
     stalled: defaultdict[int, list[tuple[bytes, Lag]]] = defaultdict(list)
+    set_back: list[Lag] = []
     for key, copyset in doubtful:
         lags = [lag for lag in liveness.lags.of(copysets.place(key)) if lag.chunkserver not in away]
         late = [lag for lag in lags if lag.is_late and lag.chunkserver in copyset.voters]
@@ -49,15 +50,19 @@ def report(
         if (missing := table.replicas(key) - kept) > 0:
             if target and target not in copyset.voters:
                 work.append((target, _left_of_new(liveness, key, target, lags)))
+                late += [lag for lag in lags if lag.chunkserver == target]
                 missing -= 1
             work += [(_UNPLACED, survey.size_of(liveness, key))] * missing
+        set_back += [lag for lag in late if lag.rounds.setbacks]
         for chunkserver, count in work:
             found.replicas += 1
             found.unmeasured += count is None
             left[chunkserver] += count or 0
     _estimate(found, left, liveness, now_ms)
     found.stalls.extend(_stalls(liveness, stalled))
-    if stalled:
+    endless = {lag.chunkserver for lag in set_back if lag.rounds.is_endless}
+    found.outpaced[:] = sorted(endless.union(found.outpaced))
+    if stalled or set_back or found.outpaced:
         found.ClearField("left_s")
     return found
 

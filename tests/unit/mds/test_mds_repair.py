@@ -1,10 +1,12 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """What the status says about replicas that are behind, from one heartbeat a second."""
 
+from dataclasses import replace
+
 import pytest
 from support.memory_store import MemoryStore
 
-from gateway.health import advice, health
+from gateway.health import advice, faults, health
 from gateway.mds import status
 from gateway.mds.copysets import changes, copysets, identity, pool
 from gateway.mds.copysets.liveness import Liveness, Presence
@@ -93,6 +95,22 @@ class Cluster:
         fields = self.behind[number, member]
         fields["sent_bytes"] = fields.get("sent_bytes", 0) + sent
         fields["left_bytes"] += written - sent
+
+    def round(self, seconds, *, rate=10 * MIB, rest=0, estimate=None, number=1, member=3):
+        """One round of a copy, interrupted if it leaves a `rest`.
+
+        Returns for each second whether the chunkserver was named as not catching up.
+        """
+        size, named = seconds * rate + rest, []
+        for second in range(1, seconds + 1):
+            left = (size - second * rate) * (estimate or size) // size
+            self.needs_copy(number, member, sent_bytes=second * rate, left_bytes=left)
+            self.run(1)
+            named.append(bool(self.status().repair.outpaced))
+        return named
+
+    def rounds(self, *seconds, **options):
+        return [named for one in seconds for named in self.round(one, **options)]
 
     def begin_move(self):
         """Moves a replica of copyset 1 from chunkserver 3 to 4, and returns the new member."""
@@ -222,6 +240,7 @@ def test_estimate_allows_for_writes_and_for_the_slowest_disk(cluster):
     found = cluster.status()
     assert (found.repair.seconds_left, found.repair.outpaced) == (None, (3,))
     assert "--copy-rate" in found.next[0]
+    assert all(cluster.round(5)), "a new round does not end the fault"
 
 
 def test_estimate_that_falls_chunk_by_chunk_gives_a_time(cluster):
@@ -237,6 +256,129 @@ def test_next_round_of_a_long_copy_keeps_an_estimate(cluster):
     cluster.run(20, lambda: cluster.copy(1))
     repair = cluster.status().repair
     assert (repair.seconds_left, repair.outpaced) == (pytest.approx(1300 / 5, rel=0.1), ())
+
+
+def assert_not_catching_up(found, chunkserver):
+    name = f"chunkserver {chunkserver}"
+    assert (found.repair.outpaced, found.repair.seconds_left) == ((chunkserver,), None)
+    assert name in str(found.repair)
+    assert any(name in fault and "catching up" in fault for fault in found.faults)
+    assert any(name in step and "--copy-rate" in step for step in found.next)
+    hints = [fault.hint or "" for fault in faults.find(found)]
+    assert not any("wait" in text for text in (*found.next, *hints))
+
+
+@pytest.mark.parametrize(
+    ("seconds", "options"),
+    [
+        pytest.param([37, 38, 37, 38], {}, id="equal"),
+        pytest.param([3] * 25, {}, id="short"),
+        pytest.param([100] * 4, {}, id="longer than the window"),
+        pytest.param([10, 20, 40, 80], {}, id="growing"),
+        pytest.param([20, 10] * 4, {}, id="alternating"),
+        pytest.param([25] * 4, {"estimate": 20 * MIB}, id="underestimated"),
+        pytest.param([25] * 4, {"rest": 50 * GIB}, id="interrupted"),
+    ],
+)
+def test_rounds_that_do_not_shrink_are_a_fault(cluster, seconds, options):
+    cluster.rounds(*seconds, **options)
+    assert all(cluster.rounds(*seconds[-2:], **options))
+    assert_not_catching_up(cluster.status(), 3)
+
+
+@pytest.mark.parametrize(
+    ("seconds", "options"),
+    [
+        pytest.param([300, 5], {}, id="long first copy"),
+        pytest.param([50, 49, 48, 47, 46, 45], {}, id="slowly"),
+        pytest.param([3, 80, 40, 20, 10, 5], {}, id="after a small one"),
+        pytest.param([80, 40, 20, 10, 5], {"estimate": GIB}, id="constant estimate"),
+        pytest.param([80, 3, 3, 3, 3, 3, 3], {}, id="a few short ones"),
+    ],
+)
+def test_shrinking_rounds_are_no_fault(cluster, seconds, options):
+    assert not any(cluster.rounds(*seconds, **options))
+
+
+@pytest.mark.parametrize("estimate", [None, 80 * GIB])
+def test_two_interruptions_are_no_fault(cluster, estimate):
+    named = cluster.rounds(80, 40, rest=GIB, estimate=estimate)
+    named += cluster.round(200, estimate=estimate) + cluster.round(60)
+    named += cluster.round(10, rest=100 * MIB)
+    assert not any(named)
+    assert cluster.status().repair.seconds_left
+
+
+def test_copy_that_resumes_after_each_interruption_is_no_fault(cluster):
+    for tenths in range(9, 0, -1):
+        assert not any(cluster.round(20, rest=tenths * 200 * MIB))
+
+
+def test_round_that_did_not_shrink_gives_no_time(cluster):
+    cluster.rounds(38, 38)
+    assert not any(cluster.round(30, rest=80 * MIB))
+    assert cluster.status().repair.seconds_left is None
+
+
+def test_fault_ends_when_a_round_shrinks(cluster):
+    assert cluster.rounds(25, 25, 25, 25, 10)[-1]
+    assert not any(cluster.round(5))
+
+
+def test_fault_ends_when_a_copy_gets_past_its_interruptions(cluster):
+    cluster.rounds(25, 25, 25, 25, rest=750 * MIB)
+    named = cluster.round(100)
+    assert all(named[:25])
+    assert not any(named[35:])
+
+
+@pytest.mark.parametrize("between", ["log", "caught up", "turn", "leader", "no reports"])
+def test_rounds_are_compared_across_other_events(cluster, between):
+    for _ in range(4):
+        cluster.round(25)
+        match between:
+            case "log":
+                cluster.behind[1, 3] = {"match_index": 99, "left_bytes": 4096}
+            case "caught up":
+                cluster.behind.clear()
+            case "turn":
+                cluster.needs_copy(1, copying=False, sent_bytes=0, left_bytes=GIB)
+                cluster.round(70, number=2)
+                del cluster.behind[2, 3]
+            case "leader":
+                cluster.term += 1
+                cluster.behind[1, 3] = {"match_index": 0}
+            case "no reports":
+                cluster.needs_copy(1, sent_bytes=MIB, left_bytes=GIB)
+                cluster.now_ms += 600_000
+        cluster.run(3)
+    assert all(cluster.round(25))
+
+
+def test_rounds_of_different_replicas_and_repairs_are_not_compared(cluster):
+    for number in COPYSETS * 4:
+        assert not any(cluster.round(20, number=number))
+        cluster.behind.clear()
+
+
+def test_new_mds_finds_the_fault_again(cluster):
+    cluster.rounds(25, 25, 25, 25)
+    cluster.restart_mds()
+    cluster.rounds(25, 25, 25, 25, 5)
+    assert_not_catching_up(cluster.status(), 3)
+
+
+def test_rebuild_that_does_not_converge_is_a_fault(cluster):
+    cluster.running.remove(3)
+    cluster.now_ms += 1_800_000
+    cluster.run(1)
+    cluster.rounds(25, 25, 25, 25, 5, member=cluster.begin_move())
+    assert_not_catching_up(cluster.status(), 4)
+
+
+def test_missing_replicas_bring_no_advice_to_wait(cluster):
+    [fault] = faults.of_pool(replace(cluster.status().pools[0], missing_replicas=1))
+    assert "wait" not in fault.hint
 
 
 def test_catching_up_from_the_log_is_measured(cluster):
