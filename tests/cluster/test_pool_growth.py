@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""The steps of docs/pools.md: `copygate up` becomes a cluster with three replicas, under load."""
+"""As in docs/reference/cluster-by-hand.md, `copygate up` grows to three replicas under load."""
 
 import contextlib
 import shutil

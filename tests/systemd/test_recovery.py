@@ -49,19 +49,22 @@ def empty_etcd(servers):
 
 
 def replace_authority(servers):
-    init, join, restart = scripts("security.md", "Replace the authority")
+    """The steps for a cluster made by hand, plus setup's administrators and its service."""
+    init, join, restart = scripts("reference/cluster-by-hand.md", "Replace the authority")
+    ssh = " | ssh root@10.0.0.2 "
+    join += f"copygate user create admin@NAME --role admin{ssh}copygate join --replace"
     leader, others = servers[1], servers[::2]
     for other in others:
         other.run("systemctl stop copygate-mds")
     leads = f"copygate status | grep '{leader.address}:6701 *leads'"
     wait_until(lambda: leader.succeeds(leads), "the remaining MDS", interval=1)
-    leader.run(init.replace("node1", leader.name).replace("--replace", "--replace --yes"))
+    leader.run(f"{init.strip()} --yes --admin admin@{leader.name}")
     for other in others:
-        for line in join.replace("node2", other.name).splitlines():
-            here, there = line.split(f" | ssh root@{other.name} ")
+        for line in join.replace("NAME", other.name).splitlines():
+            here, there = line.split(ssh)
             other.run(there, leader.run(here).stdout)
     for one in servers:
-        one.run(restart)
+        one.run(restart.replace("copygate-web", "copygate-web copygate-setup"))
 
 
 def test_data_survives_an_emptied_etcd_and_a_new_authority(network):
