@@ -40,6 +40,10 @@ TRANSFER_S = 600
     help="Keep running and replicate at this interval, for example 5m (default: replicate once).",
 )  # fmt: skip
 @click.option(
+    "--once", is_flag=True,
+    help="Replicate once and exit, even if --every is given or configured.",
+)  # fmt: skip
+@click.option(
     "--max-age", type=PERIOD, metavar="PERIOD",
     help="Age of the replica at which the status reports it as late. Give it if a timer repeats "
     "the command (default: twice --every plus 10 minutes; without --every, never).",
@@ -71,6 +75,7 @@ def replicate(
     pool: str | None,
     to_identity: str | None = None,
     max_age: int | None = None,
+    once: bool = False,
 ) -> None:
     """Replicate a volume to another cluster.
 
@@ -81,6 +86,8 @@ def replicate(
     Run `copygate promote` at the destination to create a volume from the latest snapshot. See
     `copygate manual replication`.
     """
+    if once:
+        every = None
     keep_rules(keep, every)  # with --every, invalid rules would be retried forever
     if every and max_age and max_age <= every:
         raise click.UsageError("--max-age must be longer than --every")

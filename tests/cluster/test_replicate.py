@@ -337,6 +337,17 @@ def test_an_interrupted_copy_goes_on_where_it_was(
                for s in there.ask("snapshot", "list", "/replicas/vol1"))  # fmt: skip
 
 
+def test_once_exits_although_an_interval_is_configured(
+    sites: tuple[Site, Site], tmp_path: Path
+) -> None:
+    here, there = sites
+    here.change(1, 5)
+    settings = tmp_path / "copygate.toml"
+    settings.write_text(f'[replicate]\nto = "{there.mds}"\nevery = "5m"\nkeep = "24h,7d"\n')
+    here.run("replicate", "vol1", "--once", env=CLEAN_ENV | {"COPYGATE_CONFIG": str(settings)})
+    assert same(there.read(there.last()), here.content)
+
+
 def test_whatever_is_killed_it_goes_on(sites: tuple[Site, Site]) -> None:
     here, there = sites
     here.change(1, 200)

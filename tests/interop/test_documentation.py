@@ -30,9 +30,6 @@ ELSEWHERE = {
     "copygate mds --data /srv/mds --etcd": "tests/unit/mds/test_mds_migration.py",
     "copygate volume create db 100G --pool": "tests/cluster/test_pools.py",
     "copygate pool set": "tests/cluster/test_pool_growth.py",
-    "copygate mds --data /srv/copygate/mds": "tests/cluster/test_pool_growth.py",
-    "copygate --mds 10.0.0.1:6700 pool set": "tests/cluster/test_pool_growth.py",
-    "copygate --mds 10.0.0.1:6700 status --check": "tests/cluster/test_pool_growth.py",
     "copygate chunkserver": "tests/cluster/test_replicas.py",
     "copygate copyset": "tests/cluster/test_replicas.py",
     "copygate volume move": "tests/cluster/test_volume_move.py",
@@ -76,7 +73,7 @@ ELSEWHERE = {
     "copygate backup restore s3://curve": "tests/cluster/test_backup.py",
     "copygate up --data /srv/copygate --mds-listen": "tests/cluster/test_local_users.py",
     "copygate user create site1": "tests/cluster/test_front_end_identity.py",
-    "copygate --identity ~/site2-identity join": "tests/unit/authority/test_joining.py",
+    "runuser -u copygate -- copygate --identity": "tests/unit/authority/test_joining.py",
     "copygate cluster secure": "tests/cluster/test_secure_migration.py",
     "copygate fs create media": "tests/cluster/test_fs_model.py",
     "shared /mnt/shared copygate": "tests/cluster/test_fs_operations.py",
@@ -87,7 +84,7 @@ ELSEWHERE = {
     "copygate promote": "tests/cluster/test_replicate.py",
     "copygate volume rename vol1 vol1-old": "tests/cluster/test_replicate.py",
     "copygate volume rename /replicas/vol1": "tests/cluster/test_site_failover.py",
-    "copygate iscsi export vol1\n": "tests/cluster/test_site_failover.py",
+    "copygate iscsi export vol1 --all-gateways": "tests/cluster/test_site_failover.py",
     "copygate iscsi unexport vol1": "tests/cluster/test_site_failover.py",
 }
 
