@@ -37,7 +37,7 @@ from gateway.mds.store.refusal import NotLeaderError
 from gateway.mds.term import Term
 from gateway.proto import cluster_pb2 as cl
 from gateway.rpc.acceptor import PENDING_MAX, Acceptor
-from gateway.rpc.endpoint import ANYWHERE, Endpoint, host_of, parse_endpoint
+from gateway.rpc.endpoint import ANYWHERE, Endpoint, host_of, parse_endpoint, reached_at
 from gateway.rpc.server import BaiduServer, ServerLimits
 from gateway.rpc.sockets import share_of_files
 from gateway.security.identity import ANY
@@ -247,10 +247,8 @@ class MdsServer:
 
     async def _tell_targets(self) -> tuple[str, str]:
         """Whom Prometheus has to ask; one that does not lead knows itself alone."""
-        at = self.metrics
-        if at is not None and at.is_wildcard and self.config.advertise is not None:
-            at = replace(at, host=parse_endpoint(self.config.advertise).host)
-        ours = [address for address in [reached(at)] if address]
+        at = reached(self.metrics)
+        ours = [reached_at(at, self._reached()) or at] if at else []
         configured = self.config.etcd.endpoints if self.config.etcd is not None else ()
         members = tuple(self._election.members) or configured
         found = targets.describe(ours, cl.ClusterStatusResponse(), (), members)

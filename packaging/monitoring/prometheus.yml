@@ -1,5 +1,4 @@
-# Prometheus for Copygate. Start each metadata server with --metrics ADDRESS:6790, and name them below: they
-# tell who else there is. `copygate manual monitoring` has the rest.
+# Prometheus for Copygate. `copygate manual monitoring` shows how to enable the metrics.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s
@@ -19,6 +18,7 @@ scrape_configs:
       - source_labels: [__name__]
         regex: copygate_chunkserver_copyset_.*
         action: drop
+    # Give every metadata server an entry, because only the leader names the other daemons.
     http_sd_configs:
       - url: http://127.0.0.1:6790/targets
         refresh_interval: 30s

@@ -217,6 +217,12 @@ def test_the_metadata_server_names_everybody_whom_others_reach(tmp_path: Path) -
             server.kill()
 
 
+def test_metrics_on_every_interface_are_listed_at_the_servers_address(tmp_path: Path) -> None:
+    with Up(tmp_path, "--metrics", "0.0.0.0:0", "--mds-listen", f"127.0.0.1:{free_port()}") as up:
+        metrics = up.ready["metrics"].replace("0.0.0.0:", "127.0.0.1:")
+        assert [found["targets"] for found in json.loads(ask(metrics, "/targets"))] == [[metrics]]
+
+
 def test_a_chunkserver_that_waits_for_the_metadata_server_tells_metrics(tmp_path: Path) -> None:
     metrics = f"127.0.0.1:{free_port()}"
     command = [COPYGATE, "--mds", f"127.0.0.1:{free_port()}", "chunkserver", "--wal-size", "64M"]
