@@ -1,11 +1,9 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The examples of docs/c-api.md and docs/python-api.md, run as they are printed."""
 
-import os
 import re
 import subprocess
 import sys
-from pathlib import Path
 
 from support.tools import CLEAN_ENV, ROOT, run
 from support.up import Up
@@ -19,8 +17,9 @@ def _blocks(page, language):
 
 def test_c_examples_build_and_run(tmp_path):
     (build,) = _blocks("c-api.md", "sh")
-    (tmp_path / "csrc").symlink_to(ROOT / "csrc")
-    environment = CLEAN_ENV | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
+    for name in ("csrc", "gateway", ".venv"):  # as in a checkout
+        (tmp_path / name).symlink_to(sys.prefix if name == ".venv" else ROOT / name)
+    environment = CLEAN_ENV | {"PYTHONSAFEPATH": ""}
     printed = []
     with Up(tmp_path / "cluster") as up:
         for example in _blocks("c-api.md", "c"):
