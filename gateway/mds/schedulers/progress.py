@@ -105,6 +105,9 @@ class Progress:
         target = changes.ends(self._table.pending.changes[key])[0]
         if cause := self._cause(key, now_ms):
             return cause
+        lags = self._liveness.lags.of(copysets.place(key))
+        if any(lag.chunkserver == target and lag.rounds.is_endless for lag in lags):
+            return f"chunkserver {target} is not catching up: its copy keeps starting again"
         busy_ms = max(self._busy_ms.get(target, 0), self._liveness.lags.copied_ms(target))
         idle_ms = now_ms - max(self._tracks[key].moved_ms, busy_ms)
         if idle_ms < STALL_MS:

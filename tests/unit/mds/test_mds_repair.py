@@ -11,6 +11,7 @@ from gateway.mds import status
 from gateway.mds.copysets import changes, copysets, identity, pool
 from gateway.mds.copysets.liveness import Liveness, Presence
 from gateway.mds.copysets.table import CopysetTable
+from gateway.mds.schedulers.progress import Progress
 from gateway.mds.store import Space, get_record, put_record, u32
 from gateway.mds.volumes.provisioned import UsedPools
 from gateway.proto import cluster_pb2 as cl
@@ -374,6 +375,12 @@ def test_rebuild_that_does_not_converge_is_a_fault(cluster):
     cluster.run(1)
     cluster.rounds(25, 25, 25, 25, 5, member=cluster.begin_move())
     assert_not_catching_up(cluster.status(), 4)
+    table = CopysetTable()
+    cluster.store.run(table.load)
+    progress = Progress(table, cluster.liveness)
+    progress.observe(cluster.now_ms)
+    [(_, stall)] = progress.stalled(cluster.now_ms)
+    assert "chunkserver 4" in stall
 
 
 def test_missing_replicas_bring_no_advice_to_wait(cluster):
