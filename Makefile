@@ -290,8 +290,8 @@ fuzz: $(BUILD)/fuzz/build.ninja ## Fuzz the parsers for FUZZ_SECONDS (60) each
 SIMULATE := $(BUILD)/plain/tests/sim/simulate
 STORE_TEST := $(BUILD)/plain/tests/c/chunkserver/test_store
 CATCH_UP_TEST := $(BUILD)/plain/tests/c/chunkserver/test_catch_up
-SIM_PARTS := trio catch-up log-defects wild-log log trio-defects repack-defects power defects wild salvage no-space core \
-	catch-up-defects
+SIM_PARTS := trio catch-up versions log-defects wild-log log trio-defects repack-defects power defects wild salvage no-space core \
+	catch-up-defects versions-defects
 sim-core: RUN = $(SIMULATE) $(SIM_ARGS)
 sim-wild: RUN = $(SIMULATE) --wild-clocks $(SIM_ARGS)
 sim-log: RUN = $(SIMULATE) --log $(SIM_ARGS)
@@ -304,13 +304,15 @@ sim-trio-defects: RUN = $(STORE_TEST)_trio --defects
 sim-repack-defects: RUN = $(STORE_TEST)_repack --defects
 sim-catch-up: RUN = $(CATCH_UP_TEST) 1 $$(($(STORE_SEEDS) / 4))
 sim-catch-up-defects: RUN = $(CATCH_UP_TEST) --defects
+sim-versions: RUN = $(CATCH_UP_TEST)_versions 1 $$(($(STORE_SEEDS) / 4))
+sim-versions-defects: RUN = $(CATCH_UP_TEST)_versions --defects
 .PHONY: $(SIM_PARTS:%=sim-%)
 $(SIM_PARTS:%=sim-%): sim-%:
 	GLIBC_TUNABLES=glibc.malloc.hugetlb=1 $(RUN)
 
 sim: $(BUILD)/plain/build.ninja ## Simulate Raft clusters, SIM_ARGS (--seeds 10000), and stores; check that injected defects are found
 	meson compile -C $(BUILD)/plain tests/sim/simulate test_store_trio test_store_power test_store_no_space \
-		test_store_repack test_store_salvage test_catch_up
+		test_store_repack test_store_salvage test_catch_up test_catch_up_versions
 	@$(MAKE) --no-print-directory --jobs=$(JOBS) --output-sync $(SIM_PARTS:%=sim-%)
 
 crash: $(TEST_NEEDS) ## kill -9 at random moments under load, ROUNDS (200) times

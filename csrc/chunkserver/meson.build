@@ -41,14 +41,16 @@ peers_dep = declare_dependency(
 
 store_lib = static_library('copygate-store',
   files(
-    'copyset/bookkeeping.c', 'copyset/changes.c', 'copyset/chunk_table.c', 'copyset/copyset.c', 'copyset/dedup.c',
+    'copyset/bookkeeping.c', 'copyset/changes.c', 'copyset/changes_format.c', 'copyset/chunk_table.c',
+    'copyset/copyset.c', 'copyset/dedup.c',
     'copyset/epoch_table.c', 'copyset/evicted_clients.c', 'copyset/folder.c', 'copyset/member.c',
     'copyset/post.c', 'copyset/snapshot_mark.c',
     'chunks/backlog.c', 'chunks/backlog_use.c', 'chunks/bad_blocks.c', 'chunks/block_index.c',
     'chunks/block_read.c', 'chunks/cache.c', 'chunks/descriptors.c',
     'chunks/direct.c', 'chunks/format.c', 'chunks/load.c', 'chunks/local_share.c', 'chunks/new_file.c',
     'chunks/reserve.c', 'chunks/salvage.c', 'chunks/space.c', 'chunks/unborn.c', 'chunks/versions.c',
-    'chunks/versions_table.c', 'chunks/shadow.c', 'chunks/shadow_pool.c', 'chunks/shadow_swap.c',
+    'chunks/versions_copy.c', 'chunks/versions_table.c',
+    'chunks/shadow.c', 'chunks/shadow_pool.c', 'chunks/shadow_swap.c',
     'chunks/file_write.c', 'chunks/old_file.c', 'chunks/patch.c', 'chunks/repack.c', 'chunks/repack_plan.c',
     'chunks/chunk.c', 'chunks/patch_expiry.c', 'chunks/route.c', 'ops/apply_route.c',
     'checkpoint/behind.c', 'checkpoint/checkpoint.c', 'checkpoint/due.c', 'checkpoint/file.c',
@@ -57,11 +59,11 @@ store_lib = static_library('copygate-store',
     'ops/apply_steps.c', 'ops/await_repair.c', 'ops/bypass.c', 'ops/chunk_op.c',
     'ops/fair.c', 'ops/fair_gate.c',
     'ops/commit.c', 'ops/leader_gate.c', 'ops/mutate.c', 'ops/op.c', 'ops/ops.c', 'ops/owner.c',
-    'ops/propose.c', 'ops/read.c',
+    'ops/prepare.c', 'ops/propose.c', 'ops/read.c',
     'scrub/chunk.c', 'scrub/list.c', 'scrub/plan.c', 'scrub/read.c', 'scrub/renew.c',
     'scrub/save.c', 'scrub/scrub.c',
     'store/copyset_add.c', 'store/copyset_install.c', 'store/copyset_remove.c', 'store/replay.c',
-    'store/store.c', 'store/suspended.c'),
+    'store/saved_changes.c', 'store/store.c', 'store/suspended.c'),
   pic: true,
   include_directories: csrc_inc,
   dependencies: [log_dep, proto_dep])
@@ -77,7 +79,8 @@ recovery_lib = static_library('copygate-recovery',
     'recovery/plan.c', 'recovery/recovery.c', 'recovery/repair.c', 'recovery/repair_fetch.c',
     'recovery/serve.c', 'recovery/serve_blocks.c', 'recovery/snapshot_chunks.c',
     'recovery/snapshot_receive.c', 'recovery/snapshot_send.c', 'recovery/wire.c',
-    'recovery/progress.c', 'recovery/pull_piece.c', 'recovery/retention.c', 'recovery/snapshot_chunk.c'),
+    'recovery/progress.c', 'recovery/pull_piece.c', 'recovery/pull_prune.c', 'recovery/retention.c',
+    'recovery/snapshot_chunk.c'),
   pic: true,
   include_directories: csrc_inc,
   dependencies: store_dep)
@@ -108,4 +111,5 @@ defect_sources = files(
   'ops/apply.c', 'ops/apply_notes.c', 'ops/bypass.c', 'log/entry_fetch.c', 'chunks/shadow_pool.c',
   'chunks/shadow_swap.c', 'chunks/repack.c', 'chunks/load.c')
 catch_up_defect_sources = files(
-  'copyset/changes.c', 'recovery/chunk_pull.c', 'recovery/snapshot_chunk.c')
+  'copyset/changes.c', 'recovery/chunk_pull.c', 'recovery/pull_piece.c', 'recovery/pull_prune.c',
+  'recovery/snapshot_chunk.c')

@@ -72,11 +72,15 @@ void cg_space_view(const struct cg_store *store, struct cg_space_view *out) {
     };
 }
 
-uint64_t cg_space_room(const struct cg_store *store) {
-    uint64_t kept =
-        store->options.reserve_bytes + store->options.held_back_bytes + store->space->claimed_bytes;
+uint64_t cg_space_room_to_follow(const struct cg_store *store) {
+    uint64_t kept = store->options.reserve_bytes + store->space->claimed_bytes;
     uint64_t all = available(store->space);
     return all > kept && !store->space->over_quota ? all - kept : 0;
+}
+
+uint64_t cg_space_room(const struct cg_store *store) {
+    uint64_t room = cg_space_room_to_follow(store);
+    return room > store->options.held_back_bytes ? room - store->options.held_back_bytes : 0;
 }
 
 bool cg_space_allows_protection(const struct cg_store *store) {

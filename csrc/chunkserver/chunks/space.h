@@ -27,6 +27,8 @@ void cg_space_view(const struct cg_store *store, struct cg_space_view *out);
 
 // Bytes that new data may take here, besides what was promised.
 uint64_t cg_space_room(const struct cg_store *store);
+// The same with the held-back space, which writes may take that a leader has accepted.
+uint64_t cg_space_room_to_follow(const struct cg_store *store);
 // Parity and region maps may take new blocks without taking the log's room to grow.
 bool cg_space_allows_protection(const struct cg_store *store);
 // The file system has none left for new files.

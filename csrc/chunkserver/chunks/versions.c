@@ -4,7 +4,6 @@
 #include <assert.h>
 #include <errno.h>
 #include <stdlib.h>
-#include <string.h>
 
 void cg_versions_free(struct cg_versions *versions) {
     free(versions->newest);
@@ -56,7 +55,7 @@ uint32_t cg_versions_take(struct cg_versions *versions, const struct cg_version 
     return index;
 }
 
-static void give_back(struct cg_versions *versions, uint32_t index) {
+void cg_versions_give_back(struct cg_versions *versions, uint32_t index) {
     at(versions, index)->older = versions->free;
     versions->free = index;
     versions->used--;
@@ -260,7 +259,7 @@ static void drop_numbers(struct cg_versions *versions, uint64_t sn) {
         }
         oldest->sn = sn;
         if (oldest == newest && oldest->region == 0) {
-            give_back(versions, versions->newest[block]);
+            cg_versions_give_back(versions, versions->newest[block]);
             versions->newest[block] = 0;
         }
     }
@@ -278,8 +277,28 @@ bool cg_versions_have_numbers(const struct cg_versions *versions) {
     return false;
 }
 
-bool cg_versions_prunes(const struct cg_versions *versions, uint32_t snapshots) {
-    return versions->old > 0 || (snapshots == 0 && cg_versions_have_numbers(versions));
+// Of a version that has an older one. What came after the moment `sn` may need that.
+static bool needs_older(const struct cg_versions *versions, const struct cg_version *newer,
+                        uint64_t sn, const uint64_t *snapshots, uint32_t count) {
+    return newer->sn > sn ||
+           any_between(snapshots, count, at(versions, newer->older)->sn, newer->sn);
+}
+
+static bool drops_numbers(const struct cg_versions *versions, uint64_t sn, uint32_t snapshots) {
+    return snapshots == 0 && sn >= versions->born && cg_versions_have_numbers(versions);
+}
+
+bool cg_versions_prunes(const struct cg_versions *versions, uint64_t sn, const uint64_t *snapshots,
+                        uint32_t count) {
+    for (uint32_t block = 0; versions->old > 0 && block < CG_BLOCKMAP_BLOCKS; block++) {
+        const struct cg_version *newer = newest_of(versions, block);
+        for (; newer != NULL && newer->older != 0; newer = at(versions, newer->older)) {
+            if (!needs_older(versions, newer, sn, snapshots, count)) {
+                return true;
+            }
+        }
+    }
+    return drops_numbers(versions, sn, count);
 }
 
 void cg_versions_prune(struct cg_versions *versions, uint64_t sn, const uint64_t *snapshots,
@@ -290,134 +309,30 @@ void cg_versions_prune(struct cg_versions *versions, uint64_t sn, const uint64_t
         while (newer != NULL && newer->older != 0) {
             uint32_t index = newer->older;
             struct cg_version *version = at(versions, index);
-            // What came after that moment may need it.
-            if (newer->sn > sn || any_between(snapshots, count, version->sn, newer->sn)) {
+            if (needs_older(versions, newer, sn, snapshots, count)) {
                 newer = version;
                 continue;
             }
             newer->older = version->older;
             freed(user, block, version->region);
-            give_back(versions, index);
+            cg_versions_give_back(versions, index);
             versions->old--;
             versions->change++;
         }
     }
-    if (count == 0 && sn >= versions->born && cg_versions_have_numbers(versions)) {
+    if (drops_numbers(versions, sn, count)) {
         drop_numbers(versions, sn);
     }
 }
 
-// ---- Copying
-
-void cg_versions_compact(struct cg_versions *versions, uint32_t first, uint32_t count) {
-    for (uint32_t block = first; block < first + count; block++) {
-        uint8_t region = 0;
-        struct cg_version *version = newest_of(versions, block);
-        for (; version != NULL; version = at(versions, version->older)) {
-            version->region = region++;
-        }
-    }
+void cg_versions_restart(struct cg_versions *versions, uint64_t sn,
+                         void (*freed)(void *user, uint32_t block, uint8_t region), void *user) {
+    assert(sn > versions->born);
+    cg_versions_prune(versions, sn, NULL, 0, freed, user);
+    drop_numbers(versions, sn);
 }
 
-// The block's versions from the present one on, into `out`. Returns how many, or -E2BIG.
-static int list_versions(const struct cg_versions *versions, uint32_t block,
-                         struct cg_version out[CG_REGIONS_MAX]) {
-    const struct cg_version *version = newest_of(versions, block);
-    out[0] = (struct cg_version){.sn = versions->born};
-    int count = 0;
-    for (; version != NULL && count < (int)CG_REGIONS_MAX; version = at(versions, version->older)) {
-        out[count++] = *version;
-    }
-    return version != NULL ? -E2BIG : count > 0 ? count : 1;
-}
-
-static int place_versions(struct cg_version *adopted, int count, const struct cg_version *own,
-                          int own_count) {
-    bool used[CG_REGIONS_MAX + 1] = {false};
-    for (int i = 0; i < own_count; i++) {
-        used[own[i].region] = true;
-    }
-    uint8_t unused = 0;
-    for (int i = 0; i < count; i++) {
-        int same = 0;
-        while (same < own_count && own[same].sn != adopted[i].sn) {
-            same++;
-        }
-        while (used[unused]) {
-            unused++;
-        }
-        adopted[i].region = same < own_count ? own[same].region : unused;
-        if (adopted[i].region == CG_REGIONS_MAX) {
-            return -E2BIG;
-        }
-        used[adopted[i].region] = true;
-    }
-    return 0;
-}
-
-static int adopt_block(struct cg_versions *versions, const struct cg_versions *theirs,
-                       uint32_t block) {
-    struct cg_version own[CG_REGIONS_MAX], adopted[CG_REGIONS_MAX];
-    int own_count = list_versions(versions, block, own);
-    int count = list_versions(theirs, block, adopted);
-    if (own_count < 0 || count < 0 || place_versions(adopted, count, own, own_count) != 0) {
-        return -E2BIG;
-    }
-    if (cg_versions_make_room(versions, (uint32_t)count) != 0) {
-        return -ENOMEM;
-    }
-    while (versions->newest[block] != 0) {
-        uint32_t index = versions->newest[block];
-        versions->newest[block] = at(versions, index)->older;
-        give_back(versions, index);
-    }
-    bool needs_records = count > 1 || adopted[0].sn != versions->born || adopted[0].region != 0;
-    for (int i = count - 1; needs_records && i >= 0; i--) {
-        adopted[i].older = versions->newest[block];
-        versions->newest[block] = cg_versions_take(versions, &adopted[i]);
-    }
-    versions->old = versions->old + (uint32_t)count - (uint32_t)own_count;
-    versions->change++;
-    return 0;
-}
-
-int cg_versions_adopt(struct cg_versions *versions, const struct cg_versions *theirs,
-                      uint32_t first, uint32_t count) {
-    assert(versions->born == theirs->born);
-    int result = 0;
-    for (uint32_t block = first; block < first + count && result == 0; block++) {
-        if (newest_of(versions, block) != NULL || newest_of(theirs, block) != NULL) {
-            result = adopt_block(versions, theirs, block);
-        }
-    }
-    return result;
-}
-
-struct cg_version *cg_versions_old(const struct cg_versions *versions, uint32_t block,
-                                   uint64_t snapshot) {
-    struct cg_version *version = newest_of(versions, block);
-    version = version != NULL ? at(versions, version->older) : NULL;
-    while (version != NULL && cg_version_first_shown(version) > snapshot) {
-        version = at(versions, version->older);
-    }
-    return version != NULL && cg_version_first_shown(version) == snapshot ? version : NULL;
-}
-
-uint64_t cg_versions_next_old(const struct cg_versions *versions, uint32_t first, uint32_t count,
-                              uint64_t snapshot) {
-    uint64_t lowest = 0;
-    for (uint32_t block = first; block < first + count; block++) {
-        const struct cg_version *version = newest_of(versions, block);
-        version = version != NULL ? at(versions, version->older) : NULL;
-        for (; version != NULL; version = at(versions, version->older)) {
-            uint64_t shown = cg_version_first_shown(version);
-            if (!version->hole && shown > snapshot && (lowest == 0 || shown < lowest)) {
-                lowest = shown;
-            }
-        }
-    }
-    return lowest;
-}
+// ---- Cells
 
 const struct cg_version *cg_versions_old_in(const struct cg_versions *versions, uint32_t block,
                                             uint8_t region) {

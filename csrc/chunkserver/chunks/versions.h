@@ -126,13 +126,17 @@ uint32_t cg_versions_numbers(const struct cg_versions *versions, uint64_t *out, 
 bool cg_versions_differ(const struct cg_versions *versions, uint32_t block, uint64_t snapshot,
                         uint64_t other, bool present_hole);
 
-// Whether cg_versions_prune has anything to do when so many snapshots are left.
-bool cg_versions_prunes(const struct cg_versions *versions, uint32_t snapshots);
+// Whether cg_versions_prune would change anything.
+bool cg_versions_prunes(const struct cg_versions *versions, uint64_t sn, const uint64_t *snapshots,
+                        uint32_t count);
 // Forgets versions that none of these snapshots needs, ascending; `sn` is the volume's number when
 // they were all that there were. Calls `freed` for each place that is free now.
 void cg_versions_prune(struct cg_versions *versions, uint64_t sn, const uint64_t *snapshots,
                        uint32_t count, void (*freed)(void *user, uint32_t block, uint8_t region),
                        void *user);
+// As a prune that leaves no snapshot, but `born` becomes `sn` in any case. It must be lower.
+void cg_versions_restart(struct cg_versions *versions, uint64_t sn,
+                         void (*freed)(void *user, uint32_t block, uint8_t region), void *user);
 
 // Nothing to be saved: as if there had never been a snapshot.
 bool cg_versions_empty(const struct cg_versions *versions);
@@ -160,19 +164,27 @@ int cg_versions_add(struct cg_versions *versions, uint32_t first, uint32_t count
 void cg_versions_compact(struct cg_versions *versions, uint32_t first, uint32_t count);
 
 // For a file that is updated in place: these blocks get the versions that `theirs` has. A version
-// that is here already keeps its region, and a new one gets a region that none here uses. Returns
-// 0, -ENOMEM, or -E2BIG if there are too few regions; `versions` is then of no further use.
+// that is here already keeps its region, and a new one gets a region that none here uses. Calls
+// `freed` for each version that is only here. Returns 0, -ENOMEM, or -E2BIG if there are too few
+// regions; `versions` is then of no further use.
 int cg_versions_adopt(struct cg_versions *versions, const struct cg_versions *theirs,
-                      uint32_t first, uint32_t count);
+                      uint32_t first, uint32_t count,
+                      void (*freed)(void *user, uint32_t block, uint8_t region), void *user);
+// Whether each older version of their block that has data, and a number up to `limit`, is here with
+// the same checksum. That alone does not prove equal data. `present_*` as for cg_versions_write.
+bool cg_versions_match(const struct cg_versions *versions, const struct cg_versions *theirs,
+                       uint32_t block, uint64_t limit, bool present_hole, uint32_t present_crc);
 
 // The first snapshot that can show a version. They are numbered from 1 on; what was written before
 // there were any may have the number 0.
 static inline uint64_t cg_version_first_shown(const struct cg_version *version) {
     return version->sn != 0 ? version->sn : 1;
 }
-// The lowest one above `snapshot` of the blocks' older versions that hold data; 0: there is none.
+// The lowest one of the blocks' older versions that hold data, above `snapshot` and above the
+// block's element of `skipped`; 0: there is none. Bit i of `blocks` says that block `first` + i has
+// such a version. `count` is at most 64.
 uint64_t cg_versions_next_old(const struct cg_versions *versions, uint32_t first, uint32_t count,
-                              uint64_t snapshot);
+                              uint64_t snapshot, const uint32_t *skipped, uint64_t *blocks);
 // The block's older version that exactly this snapshot is the first to show, or NULL. It may be
 // changed.
 struct cg_version *cg_versions_old(const struct cg_versions *versions, uint32_t block,

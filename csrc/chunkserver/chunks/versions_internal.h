@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
-// What versions.c and versions_table.c share.
+// What versions.c, versions_copy.c and versions_table.c share.
 #ifndef CG_CHUNKSERVER_CHUNKS_VERSIONS_INTERNAL_H
 #define CG_CHUNKSERVER_CHUNKS_VERSIONS_INTERNAL_H
 
@@ -22,6 +22,7 @@ static inline struct cg_version *newest_of(const struct cg_versions *versions, u
 int cg_versions_make_room(struct cg_versions *versions, uint32_t records);
 // A new record, for which there is room; returns its index + 1.
 uint32_t cg_versions_take(struct cg_versions *versions, const struct cg_version *version);
+void cg_versions_give_back(struct cg_versions *versions, uint32_t index);
 // The lowest region in which the block has no version; CG_REGIONS_MAX: there is none.
 uint32_t cg_versions_free_region(const struct cg_versions *versions, uint32_t block);
 // Whether any block has versions that are told apart by their numbers.

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: BSD-3-Clause
-#include "chunkserver/copyset/changes.h"
+#include "chunkserver/copyset/changes_internal.h"
 
 #include <assert.h>
 #include <stdlib.h>
@@ -10,20 +10,7 @@
 #define BUCKETS_MIN     64U
 #define RUNS_MIN        4U
 #define MALLOC_OVERHEAD 16U
-
-struct run {
-    uint32_t index; // its low bits: a record spans fewer entries than they can count
-    uint16_t first;
-    uint16_t count;
-};
-
-struct cg_chunk_changes {
-    struct cg_chunk_changes *next; // in the bucket
-    uint64_t id;
-    uint32_t count;
-    uint32_t capacity;
-    struct run run[]; // in log order
-};
+#define PRUNES_SEARCHED 64U // the newest ones: only a few volumes are pruned at a time
 
 static uint64_t index_of(const struct cg_changes *changes, const struct run *run) {
     return changes->last - (uint32_t)((uint32_t)changes->last - run->index);
@@ -31,6 +18,10 @@ static uint64_t index_of(const struct cg_changes *changes, const struct run *run
 
 static size_t size_of(uint32_t capacity) {
     return sizeof(struct cg_chunk_changes) + capacity * sizeof(struct run);
+}
+
+static size_t prune_bytes(uint32_t snapshots) {
+    return sizeof(struct cg_changes_prune) + (size_t)snapshots * 4 + MALLOC_OVERHEAD;
 }
 
 // ---- The table of chunks
@@ -101,7 +92,10 @@ static void forget_in_bucket(struct cg_changes *changes, struct cg_chunk_changes
             changes->blocks -= chunk->run[old++].count;
         }
         drop_oldest(chunk, old);
-        if (chunk->count == 0) {
+        if (chunk->pruned <= changes->floor) {
+            chunk->prune = NULL;
+        }
+        if (chunk->count == 0 && chunk->prune == NULL) {
             *link = chunk->next;
             changes->bytes -= size_of(chunk->capacity) + MALLOC_OVERHEAD;
             changes->chunk_count--;
@@ -115,18 +109,33 @@ static void forget_in_bucket(struct cg_changes *changes, struct cg_chunk_changes
     }
 }
 
+static void forget_prunes(struct cg_changes *changes) {
+    struct cg_changes_prune **link = &changes->prunes;
+    while (*link != NULL) {
+        struct cg_changes_prune *prune = *link;
+        if (prune->index > changes->floor) {
+            link = &prune->next;
+            continue;
+        }
+        *link = prune->next;
+        changes->bytes -= prune_bytes(prune->count);
+        free(prune);
+    }
+}
+
 void cg_changes_forget(struct cg_changes *changes, uint64_t index) {
     index = index < changes->last ? index : changes->last;
     changes->floor = index > changes->floor ? index : changes->floor;
     for (uint32_t i = 0; i < changes->bucket_count; i++) {
         forget_in_bucket(changes, &changes->bucket[i]);
     }
+    forget_prunes(changes);
     if (changes->chunk_count == 0) {
         assert(changes->blocks == 0);
+        changes->bytes -= changes->bucket_count * sizeof(*changes->bucket);
         free(changes->bucket);
         changes->bucket = NULL;
         changes->bucket_count = 0;
-        changes->bytes = 0;
     }
 }
 
@@ -148,18 +157,21 @@ void cg_changes_advance(struct cg_changes *changes, uint64_t index) {
     changes->last = index;
 }
 
-// Drops the runs that later ones cover, so that a block takes memory only once. A run after the cut
-// covers none before it, because queries do not see it.
+// Drops the runs that later ones cover, so that a block takes memory only once for each snapshot. A
+// run after the cut covers none before it, because queries do not see it.
 static void drop_covered(struct cg_changes *changes, struct cg_chunk_changes *chunk) {
     uint8_t covered[CG_BLOCKMAP_BYTES] = {0};
     bool after_cut = true;
+    uint32_t kept = 0; // no run in `covered` has a higher one
     uint32_t kept_from = chunk->count;
     for (uint32_t i = chunk->count; i-- > 0;) {
         struct run run = chunk->run[i];
-        if (after_cut && index_of(changes, &run) <= changes->cut) {
-            after_cut = false;
+        bool at_cut = after_cut && index_of(changes, &run) <= changes->cut;
+        after_cut = after_cut && !at_cut;
+        if (at_cut || (run.kept < kept && !CG_DEFECT(OLD_WRITE_FORGOTTEN))) {
             memset(covered, 0, sizeof(covered));
         }
+        kept = run.kept;
         if (cg_blockmap_test(covered, run.first) &&
             (cg_blockmap_run(covered, run.first, run.count) == run.count ||
              CG_DEFECT(CHANGE_FORGOTTEN))) {
@@ -172,23 +184,24 @@ static void drop_covered(struct cg_changes *changes, struct cg_chunk_changes *ch
     drop_oldest(chunk, kept_from);
 }
 
-// The chunk, with room for one more run. NULL: out of memory.
-static struct cg_chunk_changes *make_room(struct cg_changes *changes, uint64_t id) {
+struct cg_chunk_changes *cg_changes_make_room(struct cg_changes *changes, uint64_t id,
+                                              uint32_t runs) {
     if (changes->chunk_count >= changes->bucket_count && !grow_table(changes)) {
         return NULL;
     }
     struct cg_chunk_changes **link = find(changes, id);
     if (*link == NULL) {
-        *link = malloc(size_of(RUNS_MIN));
+        uint32_t capacity = runs > RUNS_MIN ? runs : RUNS_MIN;
+        *link = malloc(size_of(capacity));
         if (*link == NULL) {
             return NULL;
         }
-        **link = (struct cg_chunk_changes){.id = id, .capacity = RUNS_MIN};
-        changes->bytes += size_of(RUNS_MIN) + MALLOC_OVERHEAD;
+        **link = (struct cg_chunk_changes){.id = id, .capacity = capacity};
+        changes->bytes += size_of(capacity) + MALLOC_OVERHEAD;
         changes->chunk_count++;
-    } else if ((*link)->count == (*link)->capacity) {
+    } else if ((*link)->count + runs > (*link)->capacity) {
         drop_covered(changes, *link);
-        uint32_t wanted = (*link)->count + (*link)->count / 2 + 1;
+        uint32_t wanted = (*link)->count + (*link)->count / 2 + runs;
         if (wanted > (*link)->capacity && !resize(changes, link, wanted)) {
             return NULL;
         }
@@ -196,21 +209,66 @@ static struct cg_chunk_changes *make_room(struct cg_changes *changes, uint64_t i
     return *link;
 }
 
-void cg_changes_note(struct cg_changes *changes, uint64_t chunk_id, uint32_t first,
-                     uint32_t count) {
+void cg_changes_note(struct cg_changes *changes, uint64_t chunk_id, uint32_t first, uint32_t count,
+                     uint64_t kept) {
     assert(first + count <= CG_BLOCKMAP_BLOCKS);
     if (changes->off || count == 0) {
         return;
     }
-    struct cg_chunk_changes *chunk = make_room(changes, chunk_id);
+    struct cg_chunk_changes *chunk = cg_changes_make_room(changes, chunk_id, 1);
     if (chunk == NULL) {
         restart_after(changes, changes->last);
         return;
     }
     assert(chunk->count < chunk->capacity);
-    chunk->run[chunk->count++] =
-        (struct run){(uint32_t)changes->last, (uint16_t)first, (uint16_t)count};
+    chunk->run[chunk->count++] = (struct run){
+        .index = (uint32_t)changes->last,
+        .kept = kept < CG_UNCHANGED ? (uint32_t)kept : CG_UNCHANGED - 1,
+        .first = (uint16_t)first,
+        .count = (uint16_t)count,
+    };
     changes->blocks += count;
+}
+
+struct cg_changes_prune *cg_changes_add_prune(struct cg_changes *changes, uint64_t sn,
+                                              const uint8_t *snapshots, uint32_t count) {
+    struct cg_changes_prune *prune = malloc(sizeof(*prune) + (size_t)count * 4);
+    if (prune != NULL) {
+        *prune = (struct cg_changes_prune){.next = changes->prunes, .count = count, .sn = sn};
+        memcpy(prune->snapshots, snapshots, (size_t)count * 4);
+        changes->prunes = prune;
+        changes->bytes += prune_bytes(count);
+    }
+    return prune;
+}
+
+static struct cg_changes_prune *shared_prune(struct cg_changes *changes, uint64_t sn,
+                                             const uint8_t *snapshots, uint32_t count) {
+    struct cg_changes_prune *prune = changes->prunes;
+    for (unsigned i = 0; i < PRUNES_SEARCHED && prune != NULL; i++, prune = prune->next) {
+        if (prune->sn == sn && prune->count == count &&
+            memcmp(prune->snapshots, snapshots, (size_t)count * 4) == 0) {
+            return prune;
+        }
+    }
+    return cg_changes_add_prune(changes, sn, snapshots, count);
+}
+
+void cg_changes_note_prune(struct cg_changes *changes, uint64_t chunk_id, uint64_t sn,
+                           const uint8_t *snapshots, uint32_t count) {
+    if (changes->off) {
+        return;
+    }
+    struct cg_chunk_changes *chunk = cg_changes_make_room(changes, chunk_id, 0);
+    if (chunk != NULL && (chunk->prune == NULL || chunk->prune->sn <= sn)) {
+        chunk->prune = shared_prune(changes, sn, snapshots, count);
+    }
+    if (chunk == NULL || chunk->prune == NULL) {
+        restart_after(changes, changes->last);
+        return;
+    }
+    chunk->pruned = changes->last;
+    chunk->prune->index = changes->last;
 }
 
 // ---- Queries
@@ -228,17 +286,35 @@ static bool is_wanted(const struct cg_changes *changes, const struct run *run, u
     return index > since && index <= changes->cut;
 }
 
+static const struct cg_chunk_changes *look_up(const struct cg_changes *changes, uint64_t id) {
+    return changes->bucket_count > 0 ? *find(changes, id) : NULL;
+}
+
+static bool is_pruned(const struct cg_chunk_changes *chunk, uint64_t since) {
+    return chunk != NULL && chunk->prune != NULL && chunk->pruned > since;
+}
+
 bool cg_changes_of_chunk(const struct cg_changes *changes, uint64_t chunk_id, uint64_t since,
-                         uint8_t out[CG_BLOCKMAP_BYTES]) {
-    memset(out, 0, CG_BLOCKMAP_BYTES);
-    const struct cg_chunk_changes *chunk =
-        changes->bucket_count > 0 ? *find(changes, chunk_id) : NULL;
+                         uint32_t first, uint32_t count, uint32_t *kept) {
+    for (uint32_t i = 0; i < count; i++) {
+        kept[i] = CG_UNCHANGED;
+    }
+    const struct cg_chunk_changes *chunk = look_up(changes, chunk_id);
     for (uint32_t i = 0; chunk != NULL && i < chunk->count; i++) {
-        if (is_wanted(changes, &chunk->run[i], since)) {
-            cg_blockmap_set(out, chunk->run[i].first, chunk->run[i].count);
+        const struct run *run = &chunk->run[i];
+        uint32_t end = is_wanted(changes, run, since) ? (uint32_t)run->first + run->count : 0;
+        end = end < first + count ? end : first + count;
+        for (uint32_t block = run->first > first ? run->first : first; block < end; block++) {
+            kept[block - first] = run->kept < kept[block - first] ? run->kept : kept[block - first];
         }
     }
     return since >= changes->floor;
+}
+
+const struct cg_changes_prune *cg_changes_prune_of(const struct cg_changes *changes,
+                                                   uint64_t chunk_id, uint64_t since) {
+    const struct cg_chunk_changes *chunk = look_up(changes, chunk_id);
+    return is_pruned(chunk, since) ? chunk->prune : NULL;
 }
 
 uint32_t cg_changes_chunks(const struct cg_changes *changes, uint64_t since, uint64_t *out) {
@@ -251,7 +327,7 @@ uint32_t cg_changes_chunks(const struct cg_changes *changes, uint64_t since, uin
             while (at > 0 && !is_wanted(changes, &chunk->run[at - 1], since)) {
                 at--;
             }
-            if (at > 0) {
+            if (at > 0 || is_pruned(chunk, since)) {
                 out[count++] = chunk->id;
             }
         }

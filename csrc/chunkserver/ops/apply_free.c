@@ -5,7 +5,6 @@
 #include <errno.h>
 #include <stdlib.h>
 
-#include "base/bytes.h"
 #include "chunkserver/ops/state.h"
 
 // ---- Holes
@@ -129,7 +128,11 @@ static void pruned(struct cg_file_op *file_op) {
 
 void cg_step_prune(struct cg_op *op) {
     struct cg_chunk *chunk = op->chunk;
-    if (!chunk->exists || !cg_versions_prunes(&chunk->versions, op->change.snapshot_count)) {
+    const struct cg_chunk_op *change = &op->change;
+    uint64_t snapshots[CG_SNAPSHOTS_MAX];
+    cg_chunk_op_snapshots(change->sn, change->snapshots, change->snapshot_count, snapshots);
+    if (!chunk->exists ||
+        !cg_versions_prunes(&chunk->versions, change->sn, snapshots, change->snapshot_count)) {
         op->stepped(op, 0, NULL);
         return;
     }
@@ -148,10 +151,6 @@ void cg_step_prune(struct cg_op *op) {
     }
     holes->op = op;
     holes->capacity = capacity;
-    uint64_t snapshots[CG_SNAPSHOTS_MAX];
-    for (uint32_t i = 0; i < op->change.snapshot_count; i++) {
-        snapshots[i] = op->change.sn - cg_get_u32(op->change.snapshots + (size_t)i * 4);
-    }
     cg_versions_prune(&chunk->versions, op->change.sn, snapshots, op->change.snapshot_count, freed,
                       holes);
     op->holes = holes;

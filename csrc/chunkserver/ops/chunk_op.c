@@ -71,6 +71,12 @@ static bool snapshots_are_good(const struct cg_chunk_op *op) {
     return op->snapshot_count <= (op->type == CG_ENTRY_PRUNE ? CG_SNAPSHOTS_MAX : 1);
 }
 
+void cg_chunk_op_snapshots(uint64_t sn, const uint8_t *snapshots, uint32_t count, uint64_t *out) {
+    for (uint32_t i = 0; i < count; i++) {
+        out[i] = sn - cg_get_u32(snapshots + (size_t)i * 4);
+    }
+}
+
 uint32_t cg_chunk_op_payload_length(const struct cg_chunk_op *op) {
     switch (op->type) {
     case CG_ENTRY_WRITE:

@@ -62,6 +62,9 @@ size_t cg_chunk_op_encode(const struct cg_chunk_op *op, uint32_t chunk_size, uin
 int cg_chunk_op_decode(uint32_t type, const uint8_t *meta, size_t meta_length,
                        uint32_t payload_length, uint32_t chunk_size, struct cg_chunk_op *out);
 
+// The numbers of `count` snapshots, from the form in which a PRUNE has them.
+void cg_chunk_op_snapshots(uint64_t sn, const uint8_t *snapshots, uint32_t count, uint64_t *out);
+
 // The blocks that an entry about a chunk may change; all of them for DELETE and PRUNE.
 void cg_chunk_op_blocks(const struct cg_chunk_op *op, uint32_t chunk_size, uint32_t *first,
                         uint32_t *count);

@@ -58,6 +58,19 @@ static bool is_late(const struct cg_copyset *copyset, const struct cg_chunk_op *
            change->sn < cg_epoch_get(&copyset->epochs, change->file_id | CG_NUMBER_BIT);
 }
 
+// A write changes no version that its newest snapshot shows (chunks/versions.h).
+static void note_change(struct cg_copyset *copyset, const struct cg_chunk_op *change) {
+    if (change->type == CG_ENTRY_PRUNE) {
+        cg_changes_note_prune(&copyset->changes, change->chunk_id, change->sn, change->snapshots,
+                              change->snapshot_count);
+        return;
+    }
+    uint32_t first, count;
+    cg_chunk_op_blocks(change, copyset->store->format.chunk_size, &first, &count);
+    cg_changes_note(&copyset->changes, change->chunk_id, first, count,
+                    change->type == CG_ENTRY_DELETE ? 0 : change->snapshot);
+}
+
 // The same on every replica: depends on the entry and the replicated state only.
 static cg_status decide(struct cg_op *op) {
     struct cg_copyset *copyset = op->request.copyset;
@@ -86,9 +99,7 @@ static cg_status decide(struct cg_op *op) {
         }
     }
     op->effect = true;
-    uint32_t first, count;
-    cg_chunk_op_blocks(change, copyset->store->format.chunk_size, &first, &count);
-    cg_changes_note(&copyset->changes, change->chunk_id, first, count);
+    note_change(copyset, change);
     return CG_STATUS(SUCCESS);
 }
 

@@ -15,6 +15,7 @@
 //   ops/leader_gate.c   it waits for a leader, for an election at most
 //   ops/fair_gate.c     a busy volume's write waits while quiet volumes write
 //   ops/mutate.c        a retry is recognised; the write waits for others of the same blocks
+//   ops/prepare.c       parts of blocks are completed with stored data
 //   ops/propose.c       is there room (admission.c)? The entry is made, and given to the log
 //   log/actions.c       the log gives it to the disk and to the other members
 //   wal/writer.c        it waits for the disk: one write for all that came together

@@ -2,8 +2,8 @@
 //
 // What only the files of this folder see, in the order in which an operation meets them: mutate.c
 // (the way in) - leader_gate.c (who may mutate and read) - op.c (range locks) - owner.c (whose a
-// chunk is) - propose.c (edge blocks, into the log) - admission.c (who has room) - commit.c
-// (committed entries: decided and answered) - apply.c (to chunk files). Reads: read.c.
+// chunk is) - prepare.c (edge blocks) - propose.c (into the log) - admission.c (who has room) -
+// commit.c (committed entries: decided and answered) - apply.c (to chunk files). Reads: read.c.
 #ifndef CG_CHUNKSERVER_OPS_STATE_H
 #define CG_CHUNKSERVER_OPS_STATE_H
 
@@ -229,9 +229,17 @@ void cg_ops_pump(struct cg_chunk *chunk);
 // Ends those that are not committed.
 void cg_ops_fail_waiting(struct cg_chunk *chunk, cg_status status);
 
-// ---- propose.c
+// ---- prepare.c
 // The range is locked: takes the operation up to the log, or ends it.
 void cg_op_start(struct cg_op *op);
+
+// ---- propose.c
+// Fills op->change from the request, for `count` blocks from `first` on.
+void cg_op_fill_entry(struct cg_op *op, enum cg_entry_type type, uint32_t first, uint32_t count);
+// Logs the entry, or ends the operation; op->payload is set if there is one.
+void cg_op_propose(struct cg_op *op);
+// The status for an error (-errno) of the copyset's log.
+cg_status cg_op_log_status(const struct cg_op *op, int error);
 
 // ---- bypass.c
 

@@ -6,9 +6,10 @@
 // applied again.
 //
 // An update copies only the changed blocks, into the file that is here. Each answer has the blocks'
-// versions too, which decide where they go.
+// versions too, which decide where they go, and says which of them the file has already.
 #include <assert.h>
 #include <errno.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/log.h"
@@ -31,6 +32,7 @@ int cg_chunk_pull_init(struct cg_chunk_pull *pull, struct cg_recovery *recovery)
 
 void cg_chunk_pull_free(struct cg_chunk_pull *pull) {
     cg_versions_free(&pull->versions);
+    free(pull->freed);
     cg_new_file_free(&pull->file);
 }
 
@@ -125,6 +127,14 @@ static void finished(struct cg_file_op *op) {
     }
 }
 
+static void finish(struct cg_chunk_pull *pull) {
+    if (pull->stopping) {
+        submit(pull, abandon_call, ended);
+    } else {
+        submit(pull, finish_call, finished);
+    }
+}
+
 // ---- Windows
 
 // The next blocks to ask for begin at the result, and end at `pull->next`. None: both are equal.
@@ -159,13 +169,8 @@ static void advance(struct cg_chunk_pull *pull) {
         piece->done = advance;
         cg_pull_piece_start(piece, first, pull->next);
     }
-    if (pull->busy > 0) {
-        return;
-    }
-    if (pull->stopping) {
-        submit(pull, abandon_call, ended);
-    } else {
-        submit(pull, finish_call, finished);
+    if (pull->busy == 0) {
+        cg_pull_punch(pull, finish);
     }
 }
 
@@ -206,7 +211,19 @@ static bool has_space(const struct cg_chunk_pull *pull) {
         return true;
     }
     cg_space_look(store);
-    return cg_space_room(store) >= CG_CHUNK_SLOT_ROOM + needed;
+    uint64_t room = pull->follows ? cg_space_room_to_follow(store) : cg_space_room(store);
+    return room >= CG_CHUNK_SLOT_ROOM + needed;
+}
+
+static void begin(struct cg_chunk_pull *pull) {
+    if (!has_space(pull)) {
+        cg_pull_fail(pull, -ENOSPC);
+    }
+    if (pull->old != NULL || pull->stopping) {
+        advance(pull);
+    } else {
+        submit(pull, begin_call, begun);
+    }
 }
 
 void cg_chunk_pull_start(struct cg_chunk_pull *pull) {
@@ -217,21 +234,17 @@ void cg_chunk_pull_start(struct cg_chunk_pull *pull) {
     pull->next = 0;
     pull->damaged = 0;
     pull->received = 0;
+    pull->freed_count = 0;
     memset(pull->bad, 0, sizeof(pull->bad));
     if (pull->old == NULL) {
         cg_versions_free(&pull->versions);
         pull->versions.born = pull->info.born;
         memset(pull->allocated, 0, sizeof(pull->allocated));
         memset(pull->crc, 0, sizeof(pull->crc));
-    }
-    if (!has_space(pull)) {
-        cg_pull_fail(pull, -ENOSPC);
-        submit(pull, abandon_call, ended);
-    } else if (pull->old != NULL) {
-        advance(pull);
     } else {
-        submit(pull, begin_call, begun);
+        cg_pull_prune(pull);
     }
+    cg_pull_punch(pull, begin);
 }
 
 void cg_chunk_pull_cancel(struct cg_chunk_pull *pull) {

@@ -7,6 +7,7 @@
 #include "chunkserver/chunks/chunk.h"
 #include "chunkserver/chunks/new_file.h"
 #include "chunkserver/chunks/old_file.h"
+#include "chunkserver/ops/chunk_op.h"
 #include "chunkserver/recovery/call.h"
 #include "chunkserver/recovery/plan.h"
 
@@ -22,11 +23,14 @@ struct cg_pull_piece {
     uint32_t first; // what it asks for next
     uint32_t count;
     uint32_t end;      // behind what it is to fetch
+    uint64_t wanted;   // what this round still has to fetch; bit i: block `begin` + i
+    bool singly;       // one block at a time, because one is damaged
     bool versioned;    // blocks of the chunk have versions
     bool versions;     // it asks which
     bool table_known;  // it did
     uint64_t snapshot; // it asks for the older versions of this number; 0: for the present ones
     uint8_t region[CG_ANSWER_BLOCKS_MAX]; // where blocks go; CG_REGIONS_MAX: they are not wanted
+    uint32_t kept[CG_ANSWER_BLOCKS_MAX];  // the file has the block's versions up to this number
     unsigned damaged;
     bool accept_damaged;
     struct cg_timer timer;
@@ -53,9 +57,17 @@ struct cg_chunk_pull {
     // file.
     struct cg_old_file *old;
     uint8_t changed[CG_BLOCKMAP_BYTES]; // the blocks to update
+    uint64_t since;                     // that file has every entry up to this index
+    struct {
+        uint64_t sn; // 0: none
+        uint32_t count;
+        uint64_t snapshots[CG_SNAPSHOTS_MAX];
+    } prune;      // which the update applies first
+    bool follows; // the replica has missed these writes, and may use the held-back space
     // 0; -EAGAIN: the source cannot now; -ENOENT: it has no such chunk (any more); -ENOSPC;
-    // -EUCLEAN: only a new file will do; -ECANCELED; or why it could not be reached. The file is as
-    // it was then, except in the changed blocks.
+    // -EUCLEAN: only a new file will do; -ERESTART: the update has to begin again with `info`;
+    // -ECANCELED; or why it could not be reached. The file is as it was then, except in the changed
+    // blocks and the freed versions.
     void (*done)(struct cg_chunk_pull *pull, int status);
     void *user;
     // chunk_pull.c's
@@ -67,6 +79,9 @@ struct cg_chunk_pull {
     uint32_t received; // blocks
     uint32_t damaged;  // blocks that the source's copy has damaged, too
     struct cg_versions versions;
+    uint32_t *freed; // cells that are to become holes
+    uint32_t freed_count, freed_capacity;
+    void (*after_punch)(struct cg_chunk_pull *pull);
     struct cg_new_file file;
     struct cg_file_op op;
     struct cg_pull_piece piece[CG_PULL_PIECES];
@@ -87,6 +102,15 @@ void cg_chunk_pull_cancel(struct cg_chunk_pull *pull);
 void cg_pull_piece_start(struct cg_pull_piece *piece, uint32_t first, uint32_t end);
 // The pull is stopping: a busy piece ends soon, perhaps inside.
 void cg_pull_piece_cancel(struct cg_pull_piece *piece);
+
+// ---- pull_prune.c, for updates
+
+// Frees the versions that the source has freed since `since`.
+void cg_pull_prune(struct cg_chunk_pull *pull);
+// A `freed` callback of chunks/versions.h. `user` is the pull.
+void cg_pull_note_freed(void *user, uint32_t block, uint8_t region);
+// Makes holes of the freed cells; then calls `then`, perhaps inside. No piece may be busy.
+void cg_pull_punch(struct cg_chunk_pull *pull, void (*then)(struct cg_chunk_pull *pull));
 
 static inline void cg_pull_fail(struct cg_chunk_pull *pull, int status) {
     if (pull->status == 0) {

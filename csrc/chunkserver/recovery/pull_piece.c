@@ -1,17 +1,22 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
 // One window of a chunk that is being copied: its present blocks, then their versions, then the
-// older blocks. Each answer is checked and written on a pool thread.
+// older blocks that are not here. Each answer is checked and written on a pool thread.
 #include <assert.h>
 #include <errno.h>
 #include <string.h>
 
 #include "base/crc32c.h"
+#include "chunkserver/log/defect.h"
 #include "chunkserver/recovery/state.h"
 
 #define NO_MEMORY_NS (20 * CG_NS_PER_MS)
 
 static void ask(struct cg_pull_piece *piece);
+
+static uint64_t lowest_bits(uint32_t count) {
+    return UINT64_MAX >> (64 - count);
+}
 
 // How many of the blocks received, from `i` on, go to one place, or nowhere.
 static uint32_t run_of(const struct cg_pull_piece *piece, uint32_t i) {
@@ -62,20 +67,21 @@ static bool next_round(struct cg_pull_piece *piece) {
     if (!piece->versioned) {
         return false;
     }
-    piece->first = piece->begin;
-    piece->count = count;
+    piece->singly = false;
     if (!piece->table_known) {
         piece->versions = true;
+        piece->wanted = lowest_bits(count);
         return true;
     }
-    piece->snapshot = cg_versions_next_old(&pull->versions, piece->begin, count, piece->snapshot);
+    piece->snapshot = cg_versions_next_old(&pull->versions, piece->begin, count, piece->snapshot,
+                                           piece->kept, &piece->wanted);
     return piece->snapshot != 0;
 }
 
 static void piece_over(struct cg_pull_piece *piece) {
     cg_buffer_unref(piece->buffer);
     piece->buffer = NULL;
-    if (piece->pull->stopping || (piece->first == piece->end && !next_round(piece))) {
+    if (piece->pull->stopping || (piece->wanted == 0 && !next_round(piece))) {
         piece->busy = false;
         piece->pull->busy--;
         piece->done(piece->pull);
@@ -84,13 +90,21 @@ static void piece_over(struct cg_pull_piece *piece) {
     }
 }
 
+// The older version that the request asks of its block `i`, or NULL. A source before 0.7.0 sends
+// the other blocks too.
+static struct cg_version *wanted_old(const struct cg_pull_piece *piece, uint32_t i) {
+    uint32_t block = piece->first + i;
+    return piece->snapshot != 0 && (piece->wanted >> (block - piece->begin) & 1U)
+               ? cg_versions_old(&piece->pull->versions, block, piece->snapshot)
+               : NULL;
+}
+
 static void note_blocks(const struct cg_pull_piece *piece) {
     struct cg_chunk_pull *pull = piece->pull;
     for (uint32_t i = 0; i < piece->count; i++) {
         uint32_t block = piece->first + i;
         bool there = (piece->got.mask >> i & 1U) != 0;
-        struct cg_version *old =
-            piece->snapshot != 0 ? cg_versions_old(&pull->versions, block, piece->snapshot) : NULL;
+        struct cg_version *old = wanted_old(piece, i);
         if (old != NULL) {
             old->hole = !there;
             old->crc = piece->got.crc[i];
@@ -158,9 +172,7 @@ static void written(struct cg_file_op *op) {
         uint32_t blocks = (uint32_t)__builtin_popcountll(piece->got.mask);
         pull->received += blocks;
         pull->recovery->stats.received_bytes += (uint64_t)blocks * CG_BLOCK_SIZE;
-        piece->first += piece->count;
-        piece->count =
-            piece->end - piece->first < piece->count ? piece->end - piece->first : piece->count;
+        piece->wanted &= ~lowest_bits(piece->first + piece->count - piece->begin);
         piece->damaged = 0;
         piece->accept_damaged = false;
     }
@@ -172,8 +184,7 @@ static void write_piece(struct cg_pull_piece *piece) {
     const struct cg_versions *versions = &piece->pull->versions;
     for (uint32_t i = 0; i < piece->count; i++) {
         uint32_t block = piece->first + i;
-        const struct cg_version *old =
-            piece->snapshot != 0 ? cg_versions_old(versions, block, piece->snapshot) : NULL;
+        const struct cg_version *old = wanted_old(piece, i);
         piece->region[i] = piece->snapshot == 0 ? cg_versions_region(versions, block)
                            : old != NULL        ? old->region
                                                 : CG_REGIONS_MAX;
@@ -230,12 +241,28 @@ static void versions_came(struct cg_pull_piece *piece, int status) {
     }
     piece->versions = false;
     piece->table_known = true;
-    piece->first = piece->end;
+    piece->wanted = 0;
     piece_over(piece);
 }
 
 static bool comes_with_versions(const struct cg_pull_piece *piece) {
     return piece->pull->old != NULL && piece->snapshot == 0;
+}
+
+// The source's record proves that a version is unchanged. Its checksum is only a further check.
+static void note_kept(struct cg_pull_piece *piece, const struct cg_versions *theirs) {
+    const struct cg_chunk_pull *pull = piece->pull;
+    const copygate_CopyReply *reply = &piece->call.reply;
+    assert(piece->first == piece->begin);
+    for (uint32_t i = 0; reply->kept_count == piece->count && i < piece->count; i++) {
+        uint32_t block = piece->first + i;
+        uint32_t kept = CG_DEFECT(VERSION_SKIPPED) ? CG_UNCHANGED : reply->kept[i];
+        if (cg_versions_match(&pull->versions, theirs, block, kept,
+                              !cg_blockmap_test(pull->allocated, block), pull->crc[block]) &&
+            !CG_DEFECT(VERSIONS_COPIED_AGAIN)) {
+            piece->kept[i] = kept;
+        }
+    }
 }
 
 // Checks the head of an answer, and takes the versions that follow its blocks.
@@ -255,11 +282,24 @@ static int take_blocks(struct cg_pull_piece *piece, bool damaged) {
     int result = cg_versions_add(&theirs, piece->first, piece->count, piece->buffer->data + data,
                                  length - data);
     if (result == 0) {
-        result = cg_versions_adopt(&pull->versions, &theirs, piece->first, piece->count);
+        note_kept(piece, &theirs);
+        result = cg_versions_adopt(&pull->versions, &theirs, piece->first, piece->count,
+                                   cg_pull_note_freed, pull);
     }
     cg_versions_free(&theirs);
     piece->table_known = true;
     return result == -E2BIG ? -EUCLEAN : result;
+}
+
+// The deletion of a volume's last snapshot gives the versions new numbers. Answers from before and
+// after it do not fit together.
+static int check_born(struct cg_chunk_pull *pull, const copygate_CopyReply *reply) {
+    if (!reply->has_chunk_born || reply->chunk_born == pull->versions.born ||
+        CG_DEFECT(NEW_NUMBERS_IGNORED)) {
+        return 0;
+    }
+    pull->info.born = reply->chunk_born;
+    return pull->old != NULL && reply->chunk_born > pull->versions.born ? -ERESTART : -EUCLEAN;
 }
 
 static void piece_answered(struct cg_replica_call *call) {
@@ -271,6 +311,7 @@ static void piece_answered(struct cg_replica_call *call) {
         cg_recovery_charge(pull->recovery, cg_pace_rest(call->received), pull->urgency);
         switch (call->reply.status) {
         case CG_REPLY(OK):
+            status = check_born(pull, &call->reply);
             break;
         case CG_REPLY(DAMAGED):
             damaged = true;
@@ -291,7 +332,7 @@ static void piece_answered(struct cg_replica_call *call) {
         status = -EUCLEAN;
     }
     if (status == 0 && !pull->stopping && damaged && piece->count > 1) {
-        piece->count = 1; // one after the other: the others are good
+        piece->singly = true; // the others are good
         piece_over(piece);
         return;
     }
@@ -319,6 +360,9 @@ static void ask(struct cg_pull_piece *piece) {
         wait_and_ask(piece, wait);
         return;
     }
+    uint32_t skipped = (uint32_t)__builtin_ctzll(piece->wanted);
+    piece->first = piece->begin + skipped;
+    piece->count = piece->singly ? 1 : 64 - (uint32_t)__builtin_clzll(piece->wanted) - skipped;
     bool with_versions = comes_with_versions(piece);
     size_t length = (size_t)piece->count * CG_BLOCK_SIZE * (with_versions ? 2 : 1);
     piece->buffer = cg_buffer_alloc(recovery->store->pool, length);
@@ -346,6 +390,10 @@ static void ask(struct cg_pull_piece *piece) {
         .versions = piece->versions,
         .has_with_versions = with_versions,
         .with_versions = with_versions,
+        .has_since = with_versions,
+        .since = pull->since,
+        .has_wanted = piece->snapshot != 0,
+        .wanted = piece->wanted >> skipped,
     };
     piece->call.iov[0] = (struct iovec){piece->head, cg_blocks_head_size(piece->count)};
     piece->call.iov[1] = (struct iovec){piece->buffer->data, length};
@@ -372,13 +420,14 @@ void cg_pull_piece_start(struct cg_pull_piece *piece, uint32_t first, uint32_t e
     struct cg_chunk_pull *pull = piece->pull;
     piece->busy = true;
     piece->begin = first;
-    piece->first = first;
     piece->end = end;
     piece->versioned = pull->info.versions;
     piece->versions = false;
     piece->table_known = false;
     piece->snapshot = 0;
-    piece->count = end - first;
+    piece->wanted = lowest_bits(end - first);
+    piece->singly = false;
+    memset(piece->kept, 0, sizeof(piece->kept));
     piece->damaged = 0;
     piece->accept_damaged = false;
     piece->timer.fire = timer_fired;

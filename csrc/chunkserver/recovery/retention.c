@@ -5,7 +5,7 @@
 #include "chunkserver/recovery/state.h"
 
 // For all copysets of a disk. A record that a state copy is using may exceed it.
-#define BYTES_MAX ((size_t)64 << 20)
+#define BYTES_MAX ((size_t)96 << 20)
 
 // While all members follow, a record reaches back to their last checkpoints, from which they start
 // after a crash. This much more allows for a slow checkpoint.
@@ -48,7 +48,9 @@ static bool is_member_down(const struct cg_recovery *recovery,
 // Whether a member may need the changes up to the mark.
 static bool is_held(struct cg_recovery *recovery, struct cg_copyset *copyset,
                     const struct cg_copyset_log_status *status, uint64_t now) {
-    if (is_member_down(recovery, status)) {
+    // A member that has crashed starts from its checkpoint, whatever it had acknowledged.
+    bool down = is_member_down(recovery, status);
+    if (down) {
         copyset->retention.held_until_ns = now + RETURN_NS;
     }
     if (status->role != CG_RAFT_LEADER) {
@@ -62,7 +64,7 @@ static bool is_held(struct cg_recovery *recovery, struct cg_copyset *copyset,
     if (match > copyset->retention.pinned && match >= status->base_index) {
         copyset->retention.pinned_until_ns = 0;
     }
-    return match < copyset->retention.mark || match < status->base_index;
+    return down || match < copyset->retention.mark || match < status->base_index;
 }
 
 // True if it has swept the record.

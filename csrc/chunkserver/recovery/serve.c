@@ -32,17 +32,46 @@ static void serve_bytes(struct cg_server_request *request, struct cg_snapshot_se
 
 // ---- CopyChanges
 
+// False: only a copy of the whole chunk will do.
+static bool find_changed(const struct cg_copyset *copyset, const copygate_CopyRequest *asked,
+                         uint8_t changed[CG_BLOCKMAP_BYTES]) {
+    uint32_t blocks = copyset->store->format.chunk_size / CG_BLOCK_SIZE;
+    uint32_t kept[CG_BLOCKMAP_BLOCKS];
+    if (!cg_changes_of_chunk(&copyset->changes, asked->chunk_id, asked->since, 0, blocks, kept)) {
+        return false;
+    }
+    bool any_kept = false; // a deletion keeps nothing
+    memset(changed, 0, CG_BLOCKMAP_BYTES);
+    for (uint32_t block = 0; block < blocks; block++) {
+        any_kept = any_kept || kept[block] != 0;
+        if (kept[block] != CG_UNCHANGED) {
+            cg_blockmap_set(changed, block, 1);
+        }
+    }
+    return any_kept;
+}
+
 static void serve_changes(struct cg_server_request *request, struct cg_snapshot_send *send,
                           const copygate_CopyRequest *asked) {
-    struct cg_parcel *parcel = cg_parcel_make(CG_BLOCKMAP_BYTES, NULL);
+    const struct cg_changes_prune *prune =
+        cg_changes_prune_of(&send->copyset->changes, asked->chunk_id, asked->since);
+    size_t snapshots = prune != NULL ? (size_t)prune->count * 4 : 0;
+    struct cg_parcel *parcel = cg_parcel_make(CG_BLOCKMAP_BYTES + snapshots, NULL);
     if (parcel == NULL) {
         cg_replica_answer(request, CG_REPLY(LATER));
         return;
     }
     bool known =
-        cg_changes_of_chunk(&send->copyset->changes, asked->chunk_id, asked->since, parcel->bytes);
-    copygate_CopyReply reply = {.status = known ? CG_REPLY(OK) : CG_REPLY(NO_ENTRY)};
-    struct iovec iov = {parcel->bytes, CG_BLOCKMAP_BYTES};
+        find_changed(send->copyset, asked, parcel->bytes) && (prune == NULL || asked->prunes);
+    copygate_CopyReply reply = {.status = known ? CG_REPLY(OK) : CG_REPLY(NO_ENTRY),
+                                .has_prune_sn = true};
+    if (prune != NULL) {
+        reply.prune_sn = prune->sn;
+        memcpy(parcel->bytes + CG_BLOCKMAP_BYTES, prune->snapshots, snapshots);
+    }
+    struct iovec iov = {parcel->bytes, CG_BLOCKMAP_BYTES + snapshots};
+    send->sent_bytes += iov.iov_len;
+    send->reached = asked->chunk_id > send->reached ? asked->chunk_id : send->reached;
     cg_serve_answer_bytes(request, &reply, &iov, known, parcel);
 }
 

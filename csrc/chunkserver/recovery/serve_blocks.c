@@ -39,6 +39,8 @@ struct blocks {
     uint32_t first;
     uint32_t count;
     uint64_t snapshot;
+    uint64_t wanted; // bit i: block `first` + i
+    uint64_t since;  // 0: not given
     uint64_t member;
     bool versions;
     bool with_versions;
@@ -103,7 +105,8 @@ static void answer_versions(struct cg_server_request *request, const struct cg_c
         return;
     }
     cg_versions_encode_part(&chunk->versions, blocks->first, blocks->count, parcel->bytes);
-    copygate_CopyReply reply = {.status = CG_REPLY(OK)};
+    copygate_CopyReply reply = {
+        .status = CG_REPLY(OK), .has_chunk_born = true, .chunk_born = chunk->versions.born};
     struct iovec iov = {parcel->bytes, length};
     cg_serve_answer_bytes(request, &reply, &iov, length > 0, parcel);
 }
@@ -135,7 +138,8 @@ static void answer_blocks(struct cg_server_request *request, const struct cg_chu
     struct iovec iov[1 + CG_ANSWER_BLOCKS_MAX / 2 + 1] = {{parcel->bytes, size}};
     int count = 1;
     for (uint32_t at = 0; at < blocks->count; at++) {
-        if (!has_data(chunk, blocks->first + at, blocks->snapshot, &head.crc[at])) {
+        if (!(blocks->wanted >> at & 1U) ||
+            !has_data(chunk, blocks->first + at, blocks->snapshot, &head.crc[at])) {
             continue;
         }
         bool follows = at > 0 && (head.mask >> (at - 1) & 1U) != 0;
@@ -163,7 +167,14 @@ static void answer_blocks(struct cg_server_request *request, const struct cg_chu
         .torn = !cg_copyset_recovered(chunk->copyset),
         .has_versioned = chunk->versions.used > 0,
         .versioned = chunk->versions.used > 0,
+        .has_chunk_born = true,
+        .chunk_born = chunk->versions.born,
     };
+    if (records > 0 && blocks->since != 0 &&
+        cg_changes_of_chunk(&chunk->copyset->changes, chunk->id, blocks->since, blocks->first,
+                            blocks->count, reply.kept)) {
+        reply.kept_count = (pb_size_t)blocks->count;
+    }
     uint64_t bytes = (uint64_t)__builtin_popcountll(head.mask) * CG_BLOCK_SIZE;
     cg_recovery_of(request)->stats.sent_bytes += bytes;
     struct cg_snapshot_send *send =
@@ -297,6 +308,8 @@ void cg_serve_blocks(struct cg_recovery *recovery, struct cg_copyset *copyset,
         .first = asked->first,
         .count = asked->count,
         .snapshot = asked->snapshot,
+        .wanted = asked->has_wanted ? asked->wanted : UINT64_MAX,
+        .since = send != NULL ? asked->since : 0,
         .member = asked->from,
         .versions = asked->versions,
         .with_versions = asked->with_versions,

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
 // One chunk of a state copy. It is kept if it has not changed, updated in place if the leader knows
-// which blocks have, and otherwise copied whole or deleted.
+// which blocks have and which versions were freed, and otherwise copied whole or deleted.
 //
 // A file here has every entry up to its base: the replica's applied index, or the index of an
 // earlier copy of the chunk. Later entries may be in it in part. An update rewrites every block of
@@ -112,6 +112,8 @@ void cg_chunk_job_delete(struct cg_chunk_job *job, uint64_t id) {
 // ---- Copying
 
 static void pulled(struct cg_chunk_pull *pull, int status);
+static void open_call(struct cg_file_op *op);
+static void opened(struct cg_file_op *op);
 
 static void start_pull(struct cg_chunk_job *job) {
     struct cg_snapshot_receive *receive = job->receive;
@@ -121,6 +123,7 @@ static void start_pull(struct cg_chunk_job *job) {
     pull->copying = receive->copying;
     pull->min_index = receive->state.log.index;
     pull->urgency = receive->urgency;
+    pull->follows = cg_copyset_applied(receive->copyset) > 0;
     if (pull->old != NULL) {
         pull->sequence = job->file.header.sequence + 1;
         pull->complete = job->file.header.complete;
@@ -171,7 +174,9 @@ static void pulled(struct cg_chunk_pull *pull, int status) {
         return;
     }
     admit(receive);
-    if (status == -ENOENT) { // it was deleted meanwhile
+    if (status == -ERESTART) {
+        submit(job, open_call, opened);
+    } else if (status == -ENOENT) { // it was deleted meanwhile
         cg_chunk_table_remove(&receive->table, pull->info.id);
         submit(job, unlink_call, unlinked);
     } else if (status != 0) {
@@ -189,6 +194,17 @@ static void pulled(struct cg_chunk_pull *pull, int status) {
 
 // ---- Deciding
 
+// Whether the leader's changes can be applied to the file here.
+static bool can_update(const struct cg_chunk_job *job, uint32_t changed) {
+    const struct cg_chunk_pull *pull = &job->pull;
+    if (!job->call.reply.has_prune_sn && changed == blocks_of(job)) {
+        return false; // that is how a leader of 0.6.0 reports a deletion or a prune
+    }
+    return pull->info.born == pull->versions.born ||
+           (pull->prune.sn != 0 && pull->info.born > pull->versions.born &&
+            pull->info.born < CG_SN_UNKNOWN);
+}
+
 static void changes_came(struct cg_replica_call *call) {
     struct cg_chunk_job *job = CG_CONTAINER_OF(call, struct cg_chunk_job, call);
     struct cg_chunk_pull *pull = &job->pull;
@@ -204,17 +220,18 @@ static void changes_came(struct cg_replica_call *call) {
         return;
     }
     int status = cg_replica_status(call);
-    if (status != 0 || call->received != CG_BLOCKMAP_BYTES) {
+    if (status != 0 || call->received < CG_BLOCKMAP_BYTES || call->received % 4 != 0) {
         end(job, status != 0 ? status : -EBADMSG, "requesting a chunk's changes");
         return;
     }
     uint32_t changed = cg_blockmap_count(pull->changed, 0, blocks_of(job));
-    if (changed == 0) {
+    pull->prune.sn = call->reply.prune_sn;
+    pull->prune.count = (call->received - CG_BLOCKMAP_BYTES) / 4;
+    cg_chunk_op_snapshots(pull->prune.sn, job->snapshots, pull->prune.count, pull->prune.snapshots);
+    if (changed == 0 && pull->prune.sn == 0) {
         end_here(job, job->file.header.sequence, job->file.patched);
     } else {
-        // A deletion and the pruning of versions count as changes of every block.
-        bool whole = changed == blocks_of(job) || pull->versions.born != pull->info.born;
-        copy(job, whole ? NULL : &job->file);
+        copy(job, can_update(job, changed) ? &job->file : NULL);
     }
 }
 
@@ -241,10 +258,16 @@ static void decide(struct cg_chunk_job *job) {
     } else if (base < receive->changes_from) {
         copy(job, NULL);
     } else {
-        job->call.request = (copygate_CopyRequest){
-            .has_chunk_id = true, .chunk_id = job->pull.info.id, .has_since = true, .since = base};
+        job->pull.since = base;
+        job->call.request = (copygate_CopyRequest){.has_chunk_id = true,
+                                                   .chunk_id = job->pull.info.id,
+                                                   .has_since = true,
+                                                   .since = base,
+                                                   .has_prunes = true,
+                                                   .prunes = true};
         job->call.iov[0] = (struct iovec){job->pull.changed, CG_BLOCKMAP_BYTES};
-        job->call.iovcnt = 1;
+        job->call.iov[1] = (struct iovec){job->snapshots, sizeof(job->snapshots)};
+        job->call.iovcnt = 2;
         job->call.done = changes_came;
         cg_snapshot_ask(receive, CG_REPLICA_CHANGES, &job->call);
     }
@@ -265,6 +288,7 @@ static void open_call(struct cg_file_op *op) {
     struct cg_chunk_pull *pull = &job->pull;
     char path[CG_CHUNK_PATH_MAX];
     cg_chunk_path(job->receive->copyset, pull->info.id, path);
+    cg_old_file_close(&job->file);
     op->result = cg_old_file_open(&job->file, path, &job->known, pull->allocated, pull->crc,
                                   &pull->versions);
 }

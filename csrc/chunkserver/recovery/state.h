@@ -45,6 +45,7 @@ struct cg_chunk_job {
     struct cg_old_file file;
     struct cg_chunk_pull pull;
     struct cg_replica_call call;
+    uint8_t snapshots[4 * CG_SNAPSHOTS_MAX]; // of a prune, as they arrive
     struct cg_file_op op;
 };
 

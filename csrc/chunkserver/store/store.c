@@ -173,6 +173,7 @@ static int open_all(struct cg_store *store, char *error, size_t error_size) {
 int cg_store_begin(struct cg_store *store, char *error, size_t error_size) {
     assert(!cg_timer_armed(&store->tick));
     error[0] = '\0';
+    cg_saved_changes_restore(store);
     int result = cg_store_start_logs(store, error, error_size);
     if (result != 0) {
         return cg_store_suspended(store) ? 0 : result;

@@ -47,6 +47,11 @@ static const char *const descriptions[CG_DEFECTS_END] = {
     [CG_DEFECT_CHANGE_FORGOTTEN] = "the record of changes forgets a changed block",
     [CG_DEFECT_PARTIAL_ENTRIES_TRUSTED] = "a copy skips blocks of entries that are applied in part",
     [CG_DEFECT_UPDATE_NOT_SYNCED] = "a copy counts before its blocks are durable",
+    [CG_DEFECT_VERSION_SKIPPED] = "a copy skips a version that the replica lacks",
+    [CG_DEFECT_OLD_WRITE_FORGOTTEN] = "the record of changes forgets a write before a snapshot",
+    [CG_DEFECT_PRUNE_SKIPPED] = "a replica keeps the versions of a deleted snapshot",
+    [CG_DEFECT_VERSIONS_COPIED_AGAIN] = "a copy fetches versions that the replica has",
+    [CG_DEFECT_NEW_NUMBERS_IGNORED] = "a copy mixes versions from before and after a renumbering",
 };
 
 static bool passes(void (*run_seed)(uint64_t seed), uint64_t seed, enum cg_store_defect defect) {

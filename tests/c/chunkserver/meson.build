@@ -134,6 +134,8 @@ test_catch_up = executable('test_catch_up', 'test_catch_up.c', 'dropped_stores.c
   c_args: '-DCG_STORE_DEFECTS',
   objects: [replicamodel, sim], dependencies: recovery_dep)
 test('catch-up', test_catch_up, timeout: 300)
+test('catch-up-versions', executable('test_catch_up_versions', 'test_catch_up_versions.c', 'dropped_stores.c', 'defects.c',
+  catch_up_defect_sources, c_args: '-DCG_STORE_DEFECTS', objects: [replicamodel, sim], dependencies: recovery_dep), timeout: 300)
 
 # Disks without room for new data.
 test('full-disks', executable('test_full_disks', 'test_full_disks.c', 'dropped_stores.c',

@@ -537,6 +537,7 @@ void model_crash(struct replicamodel *model, unsigned at, enum simdisk_crash mod
     struct member *member = &model->member[at];
     require(model, member->store != NULL, "it is down");
     simdisk_crash(member->sim, mode);
+    model->copied += model_stats(member).received_bytes / CG_BLOCK_SIZE;
     member->store = NULL;
     member->recovery = NULL;
     member->life++;
@@ -600,6 +601,7 @@ void model_create(struct replicamodel *model, uint64_t seed) {
     model->random = seed * UINT64_C(0x9e3779b97f4a7c15) + 1;
     model->now = CG_NS_PER_S;
     model->sn = 1;
+    model->snapshots_max = 2;
     model->with_snapshots = model_pick(model, 2) == 0;
     model->options = (struct cg_store_options){
         .chunk_size = CHUNK_SIZE,
@@ -628,7 +630,7 @@ void model_create(struct replicamodel *model, uint64_t seed) {
     }
 }
 
-static void close_member(struct replicamodel *model, struct member *member) {
+static void close_member(struct replicamodel *model, struct member *member, bool saves) {
     cg_recovery_stop(member->recovery);
     cg_store_scrub_stop(member->store);
     for (unsigned i = 0; !cg_recovery_idle(member->recovery); i++) {
@@ -640,6 +642,18 @@ static void close_member(struct replicamodel *model, struct member *member) {
         require(model, i < LIMIT, "the store does not end");
         model_turn(model);
     }
+    for (unsigned i = 0;
+         saves && (cg_store_unsaved(member->store) || !cg_store_idle(member->store) ||
+                   cg_store_checkpointing(member->store));
+         i++) {
+        require(model, i < LIMIT, "the last checkpoint does not end");
+        cg_store_checkpoint(member->store);
+        model_turn(model);
+    }
+    if (saves) {
+        cg_store_save_changes(member->store);
+    }
+    model->copied += model_stats(member).received_bytes / CG_BLOCK_SIZE;
     cg_store_close(member->store);
     cg_recovery_destroy(member->recovery);
     require(model, cg_buffer_pool_in_use(member->pool) == 0, "buffers are left");
@@ -649,10 +663,14 @@ static void close_member(struct replicamodel *model, struct member *member) {
     member->life++;
 }
 
+void model_stop(struct replicamodel *model, unsigned at) {
+    close_member(model, &model->member[at], true);
+}
+
 void model_destroy(struct replicamodel *model) {
     for (unsigned at = 0; at < MEMBERS; at++) {
         if (model->member[at].store != NULL) {
-            close_member(model, &model->member[at]);
+            close_member(model, &model->member[at], false);
         }
     }
     while (!cg_list_empty(&model->network)) {
@@ -772,6 +790,7 @@ static void take_effect(struct client_op *op) {
     for (unsigned i = first; i < first + count && mutation->kind != CG_MUTATE_PRUNE; i++) {
         model->expected[mutation->chunk_id][i] = mutation->kind == CG_MUTATE_WRITE ? op->stamp : 0;
     }
+    model->written += mutation->kind == CG_MUTATE_WRITE ? count : 0;
     set_range(model, mutation, false);
     op->used = false;
     model->done++;
@@ -859,6 +878,20 @@ static uint64_t newest_snapshot(const struct replicamodel *model) {
     return model->snapshot_count > 0 ? model->snapshot[model->snapshot_count - 1].sn : 0;
 }
 
+static void list_snapshots(const struct replicamodel *model, uint8_t *out) {
+    for (unsigned at = 0; at < model->snapshot_count; at++) {
+        cg_put_u32(out + (size_t)at * 4, (uint32_t)(model->sn - model->snapshot[at].sn));
+    }
+}
+
+// The last deletion's prune, whatever snapshots were made since.
+static void take_prune(struct replicamodel *model, struct client_op *op) {
+    memcpy(op->snapshots, model->prune.snapshots, sizeof(op->snapshots));
+    op->mutation.sn = model->prune.sn;
+    op->mutation.snapshot_count = model->prune.snapshot_count;
+    model->prune.chunks &= ~(1U << op->mutation.chunk_id);
+}
+
 static void begin(struct replicamodel *model, enum cg_op_kind kind, unsigned chunk, unsigned first,
                   unsigned count) {
     bool whole = kind == CG_MUTATE_DELETE || kind == CG_MUTATE_PRUNE;
@@ -869,10 +902,7 @@ static void begin(struct replicamodel *model, enum cg_op_kind kind, unsigned chu
         }
         *op = (struct client_op){.used = true, .model = model};
         op->stamp = ++model->sequence;
-        for (unsigned at = 0; at < model->snapshot_count; at++) {
-            cg_put_u32(op->snapshots + (size_t)at * 4,
-                       (uint32_t)(model->sn - model->snapshot[at].sn));
-        }
+        list_snapshots(model, op->snapshots);
         op->mutation = (struct cg_mutation){
             .kind = kind,
             .has_client = true,
@@ -891,6 +921,9 @@ static void begin(struct replicamodel *model, enum cg_op_kind kind, unsigned chu
             .done = answered,
             .user = op,
         };
+        if (kind == CG_MUTATE_PRUNE && (model->prune.chunks >> chunk & 1U)) {
+            take_prune(model, op);
+        }
         set_range(model, &op->mutation, true);
         send_op(op);
         return;
@@ -941,6 +974,11 @@ void model_delete(struct replicamodel *model, unsigned chunk) {
     begin(model, CG_MUTATE_DELETE, chunk, 0, CHUNK_BLOCKS);
 }
 
+void model_trim(struct replicamodel *model, unsigned chunk, unsigned first, unsigned count) {
+    model_drain(model);
+    begin(model, CG_MUTATE_TRIM, chunk, first, count);
+}
+
 void model_overwrite(struct replicamodel *model, unsigned chunk, unsigned blocks) {
     for (unsigned first = 0; first < blocks; first += CHUNK_BLOCKS / 8) {
         model_drain(model);
@@ -985,20 +1023,63 @@ static void delete_as_former_owner(struct replicamodel *model, unsigned chunk) {
 
 static bool drained(struct replicamodel *model);
 
+static void forget_snapshot(struct replicamodel *model, unsigned at) {
+    model->snapshot_count--;
+    memmove(&model->snapshot[at], &model->snapshot[at + 1],
+            (model->snapshot_count - at) * sizeof(model->snapshot[0]));
+}
+
+void model_delete_snapshot(struct replicamodel *model, unsigned snapshot) {
+    forget_snapshot(model, snapshot);
+    model->prune = (struct replica_prune){
+        .sn = ++model->sn, .snapshot_count = model->snapshot_count, .chunks = (1U << CHUNKS) - 1};
+    list_snapshots(model, model->prune.snapshots);
+}
+
+void model_prune_all(struct replicamodel *model) {
+    model_drain(model);
+    for (unsigned chunk = 0; chunk < CHUNKS; chunk++) {
+        if (model->prune.chunks >> chunk & 1U) {
+            begin(model, CG_MUTATE_PRUNE, chunk, 0, CHUNK_BLOCKS);
+        }
+    }
+    model_drain(model);
+}
+
 void model_snapshot(struct replicamodel *model) {
-    if (model->snapshot_count == SNAPSHOTS) {
-        unsigned victim = (unsigned)model_pick(model, SNAPSHOTS);
-        memmove(&model->snapshot[victim], &model->snapshot[victim + 1],
-                (SNAPSHOTS - 1 - victim) * sizeof(model->snapshot[0]));
-        model->snapshot_count--;
+    if (model->snapshot_count == model->snapshots_max) {
+        forget_snapshot(model, (unsigned)model_pick(model, model->snapshots_max));
     }
     struct replica_snapshot *snapshot = &model->snapshot[model->snapshot_count++];
     snapshot->sn = model->sn++;
     memcpy(snapshot->expected, model->expected, sizeof(snapshot->expected));
 }
 
+static void follow_schedule(struct replicamodel *model) {
+    unsigned chunk = (unsigned)model_pick(model, CHUNKS);
+    if ((model->prune.chunks >> chunk & 1U) && range_free(model, chunk, 0, CHUNK_BLOCKS)) {
+        begin(model, CG_MUTATE_PRUNE, chunk, 0, CHUNK_BLOCKS);
+    }
+    if (model_pick(model, 8) != 0) {
+        return;
+    }
+    model_drain(model);
+    unsigned count = model->snapshot_count;
+    uint64_t dice = model_pick(model, 16);
+    if (dice == 0) {
+        begin(model, CG_MUTATE_TRIM, chunk, 0, CHUNK_BLOCKS);
+    } else if (count <= model->old_snapshots || (dice < 5 && count < model->old_snapshots + 2)) {
+        model_snapshot(model);
+    } else {
+        unsigned first = dice == 15 ? 0 : model->old_snapshots;
+        model_delete_snapshot(model, first + (unsigned)model_pick(model, count - first));
+    }
+}
+
 void model_mutate(struct replicamodel *model) {
-    if (model->with_snapshots && model_pick(model, 40) == 0 && drained(model)) {
+    if (model->scheduled) {
+        follow_schedule(model);
+    } else if (model->with_snapshots && model_pick(model, 40) == 0 && drained(model)) {
         model_snapshot(model);
     }
     unsigned chunk = (unsigned)model_pick(model, model->focus != 0 ? model->focus : CHUNKS);

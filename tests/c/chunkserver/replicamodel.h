@@ -22,7 +22,7 @@
 #define POOL         1U
 #define COPYSET      1U
 #define PENDING      8U
-#define SNAPSHOTS    2U
+#define SNAPSHOTS    14U
 
 struct replicamodel;
 
@@ -57,6 +57,14 @@ struct replica_snapshot {
     uint64_t expected[CHUNKS][CHUNK_BLOCKS];
 };
 
+// A deletion of snapshots, which reaches the chunks one by one.
+struct replica_prune {
+    uint64_t sn;
+    uint8_t snapshots[4 * SNAPSHOTS];
+    unsigned snapshot_count;
+    unsigned chunks; // a bit for each that has not had it yet
+};
+
 struct replicamodel {
     uint64_t random;
     uint64_t seed;
@@ -74,6 +82,12 @@ struct replicamodel {
     bool with_snapshots;                     // some are taken and deleted between operations
     struct replica_snapshot snapshot[SNAPSHOTS];
     unsigned snapshot_count;
+    unsigned snapshots_max;
+    bool scheduled;         // model_mutate also makes and deletes snapshots, and prunes
+    unsigned old_snapshots; // so many of them are seldom deleted
+    struct replica_prune prune;
+    uint64_t written; // blocks
+    uint64_t copied;  // blocks that members received in their earlier lives
     struct cg_store_options options;
     uint64_t rate;      // of copying
     uint64_t link_rate; // bytes of data per second to each member; 0: no limit
@@ -97,6 +111,8 @@ void model_found(struct replicamodel *model);
 void model_wipe(struct replicamodel *model, unsigned at);
 void model_start(struct replicamodel *model, unsigned at);
 void model_crash(struct replicamodel *model, unsigned at, enum simdisk_crash mode);
+// A clean stop.
+void model_stop(struct replicamodel *model, unsigned at);
 void model_isolate(struct replicamodel *model, unsigned at, bool cut);
 struct cg_copyset *model_copyset(const struct member *member);
 // The position of the leader that is ready; MEMBERS: none.
@@ -119,6 +135,7 @@ void model_await_leader(struct replicamodel *model);
 void model_mutate(struct replicamodel *model);
 void model_write(struct replicamodel *model, unsigned chunk, unsigned block);
 void model_delete(struct replicamodel *model, unsigned chunk);
+void model_trim(struct replicamodel *model, unsigned chunk, unsigned first, unsigned count);
 // Writes eighths of the chunk sequentially, until the first `blocks` are covered.
 void model_overwrite(struct replicamodel *model, unsigned chunk, unsigned blocks);
 // Writes a part of a block at the leader, with what is there already. True if that was done.
@@ -129,6 +146,9 @@ void model_drain(struct replicamodel *model);
 void model_read(struct replicamodel *model, unsigned chunk, unsigned block);
 // Takes one at once; nothing may be under way.
 void model_snapshot(struct replicamodel *model);
+// Nothing may be under way. The chunks are pruned by model_mutate, or by model_prune_all.
+void model_delete_snapshot(struct replicamodel *model, unsigned snapshot);
+void model_prune_all(struct replicamodel *model);
 // How a member's own block reads.
 cg_status model_look(struct replicamodel *model, unsigned at, unsigned chunk, unsigned block);
 // The same of a snapshot of the model's.

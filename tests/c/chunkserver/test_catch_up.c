@@ -2,80 +2,13 @@
 //
 // A replica that was away copies the changed blocks, on simulated disks and a simulated network.
 // Arguments: [first seed [seeds]], or --defects: each defect of catching up has to be found.
-#include <inttypes.h>
-#include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
-#include <sys/wait.h>
-#include <unistd.h>
 
 #include "base/clock.h"
-#include "base/log.h"
-#include "chunkserver/recovery/state.h"
+#include "catchup.h"
 #include "defects.h"
-#include "replicaload.h"
 
 #define SEEDS_DEFAULT 12U
-
-static struct replicamodel shared;
-static unsigned away;
-
-static struct replicamodel *create(uint64_t seed) {
-    struct replicamodel *model = &shared;
-    model_create(model, seed);
-    model->options.wal_bytes = 4U << 20;
-    model->options.wal_segment_bytes = 512U << 10;
-    model->focus = 0;
-    return model;
-}
-
-static void fill_chunks(struct replicamodel *model) {
-    model_found(model);
-    for (unsigned chunk = 0; chunk < CHUNKS; chunk++) {
-        model_overwrite(model, chunk, CHUNK_BLOCKS);
-    }
-    model_drain(model);
-}
-
-static struct cg_copyset_log_status status_of(struct replicamodel *model, unsigned at) {
-    struct cg_copyset_log_status status;
-    cg_copyset_log_status(cg_copyset_raft(model_copyset(&model->member[at])), &status);
-    return status;
-}
-
-static uint64_t lowest_base(struct replicamodel *model) {
-    uint64_t lowest = UINT64_MAX;
-    for (unsigned at = 0; at < 3; at++) {
-        if (at != away && status_of(model, at).base_index < lowest) {
-            lowest = status_of(model, at).base_index;
-        }
-    }
-    return lowest;
-}
-
-// Rewrites the first eighth of chunk 0 until no other member's log has the present entries.
-static void recycle_logs(struct replicamodel *model) {
-    model_drain(model);
-    model_await_leader(model);
-    uint64_t last = status_of(model, model_leader(model)).last_index;
-    for (unsigned rounds = 0; lowest_base(model) <= last; rounds++) {
-        require(model, rounds < 2000, "the log is never recycled");
-        model_overwrite(model, 0, 1);
-    }
-    model_drain(model);
-}
-
-static bool is_following(struct replicamodel *model) {
-    unsigned leader = model_leader(model);
-    const struct cg_copyset *copyset = model_copyset(&model->member[away]);
-    return leader < MEMBERS && !copyset->paused &&
-           cg_copyset_applied(copyset) + 2 >= status_of(model, leader).commit_index;
-}
-
-static void restart(struct replicamodel *model, unsigned at) {
-    model_crash(model, at, (enum simdisk_crash)model_pick(model, SIMDISK_CRASH_MODES));
-    model_start(model, at);
-}
 
 // ---- The cost
 
@@ -96,13 +29,6 @@ static unsigned miss_a_few_blocks(struct replicamodel *model) {
     return 3 * CHUNKS + CHUNK_BLOCKS / 8;
 }
 
-static uint64_t blocks_to_catch_up(struct replicamodel *model) {
-    model_start(model, away);
-    model_until(model, is_following, "it does not catch up");
-    model_check_equal(model);
-    return model_stats(&model->member[away]).received_bytes / CG_BLOCK_SIZE;
-}
-
 static void only_changed_blocks_are_copied_from_any_leader(uint64_t seed) {
     struct replicamodel *model = create(seed);
     uint64_t changed = miss_a_few_blocks(model);
@@ -120,9 +46,7 @@ static void only_changed_blocks_are_copied_from_any_leader(uint64_t seed) {
         model_run(model, 5000);
         model_await_leader(model);
     }
-    uint64_t blocks = blocks_to_catch_up(model);
-    // With a snapshot, each changed block has two versions.
-    require(model, blocks == changed * (1 + model->snapshot_count), "other blocks were copied");
+    catch_up_with(model, changed, "from any leader");
     model_destroy(model);
 }
 
@@ -132,6 +56,103 @@ static void whole_chunks_are_copied_if_the_record_is_lost(uint64_t seed) {
     restart(model, (away + 1) % 3);
     restart(model, (away + 2) % 3);
     require(model, blocks_to_catch_up(model) >= CHUNKS * CHUNK_BLOCKS, "too little was copied");
+    model_destroy(model);
+}
+
+static void the_record_survives_a_clean_stop(uint64_t seed) {
+    struct replicamodel *model = create(seed);
+    uint64_t changed = miss_a_few_blocks(model);
+    for (unsigned i = 0; i < 4; i++) {
+        model_stop(model, (away + 1 + i % 2) % 3);
+        model_start(model, (away + 1 + i % 2) % 3);
+    }
+    catch_up_with(model, changed, "after clean stops");
+    model_destroy(model);
+}
+
+// The second start finds the file of the first stop, as if its removal had failed.
+static void a_record_of_an_earlier_stop_is_not_used(uint64_t seed) {
+    struct replicamodel *model = create(seed);
+    (void)miss_a_few_blocks(model);
+    for (unsigned i = 1; i < 3; i++) {
+        unsigned at = (away + i) % 3;
+        struct cg_disk *disk = simdisk_disk(model->member[at].sim);
+        model_stop(model, at);
+        require(model, disk->ops->link(disk, "changes", "earlier") == 0, "no record was saved");
+        model_start(model, at);
+        model_write(model, 2, i);
+        model_drain(model);
+        model_stop(model, at);
+        require(model, disk->ops->rename(disk, "earlier", "changes") == 0, "it is not put back");
+        model_start(model, at);
+        require(model, model_copyset(&model->member[at])->changes.bytes == 0, "it is used");
+    }
+    (void)blocks_to_catch_up(model);
+    model_destroy(model);
+}
+
+static bool leader_is_there(struct replicamodel *model) {
+    return model_leader(model) < MEMBERS && model_leader(model) != away;
+}
+
+// The member that stops first lacks the entry with which its successor begins.
+static void no_chunk_is_compared_after_a_clean_stop_of_all(uint64_t seed) {
+    struct replicamodel *model = create(seed);
+    fill_chunks(model);
+    model_check_equal(model);
+    away = model_leader(model);
+    model_stop(model, away);
+    model_until(model, leader_is_there, "nobody leads");
+    model_run(model, 2000);
+    model_stop(model, (away + 1) % 3);
+    model_stop(model, (away + 2) % 3);
+    for (unsigned at = 0; at < 3; at++) {
+        model_start(model, at);
+    }
+    model_check_equal(model);
+    require(model, model->calls[CG_REPLICA_BEGIN] > 0, "the log was enough");
+    require(model, model->calls[CG_REPLICA_CHUNKS] == 0, "chunks were compared");
+    model_destroy(model);
+}
+
+// The member has acknowledged entries that no checkpoint has, and the leader is about to forget
+// them.
+static void a_leader_keeps_the_changes_since_a_crashed_members_checkpoint(uint64_t seed) {
+    struct replicamodel *model = create(seed);
+    model->options.checkpoint_interval_ns = 30 * CG_NS_PER_S;
+    fill_chunks(model);
+    model_check_equal(model);
+    model_until(model, nothing_dirty, "checkpoints do not end");
+    model_write(model, 3, 3);
+    model_drain(model);
+    model_check_equal(model);
+    away = follower(model);
+    model_crash(model, away, SIMDISK_DROP_ALL);
+    struct cg_copyset *leader = model_copyset(&model->member[model_leader(model)]);
+    leader->retention.mark = leader->changes.last;
+    leader->retention.mark_ns -= 600 * CG_NS_PER_S;
+    for (uint64_t until = model->now + CG_NS_PER_S; model->now < until;) {
+        model_turn(model);
+    }
+    recycle_logs(model);
+    catch_up_with(model, 1 + CHUNK_BLOCKS / 8, "after a crash");
+    model_destroy(model);
+}
+
+// The leader has accepted these writes, so a member that follows the log would apply them too.
+static void missed_writes_may_use_the_held_back_space(uint64_t seed) {
+    struct replicamodel *model = create(seed);
+    model_found(model);
+    model_write(model, 1, 0);
+    model_drain(model);
+    model_check_equal(model);
+    away = follower(model);
+    model_stop(model, away);
+    model_write(model, 1, 1);
+    recycle_logs(model);
+    model->options.held_back_bytes = UINT64_C(1) << 62;
+    catch_up_with(model, 1 + CHUNK_BLOCKS / 8, "into the held-back space");
+    require(model, cg_space_room(model->member[away].store) == 0, "it had other room");
     model_destroy(model);
 }
 
@@ -195,10 +216,6 @@ static void a_replica_catches_up_if_its_link_is_faster_than_the_writes(uint64_t 
 
 // ---- Faults
 
-static bool is_copying(struct replicamodel *model) {
-    return model_copyset(&model->member[away])->incomplete || is_following(model);
-}
-
 static void interrupt(struct replicamodel *model) {
     model_until(model, is_copying, "copying does not begin");
     for (uint64_t turns = model_pick(model, 1500); turns > 0; turns--) {
@@ -254,6 +271,9 @@ static void changed_blocks_are_copied_whatever_fails(uint64_t seed) {
     struct replicamodel *model = create(seed);
     model->lose_calls = model_pick(model, 4) == 0;
     fill_chunks(model);
+    if (model_pick(model, 2) == 0) {
+        begin_schedule(model, (unsigned)model_pick(model, 3));
+    }
     for (unsigned outages = 0; outages < 3; outages++) {
         away = follower(model);
         load(model, 30);
@@ -264,7 +284,7 @@ static void changed_blocks_are_copied_whatever_fails(uint64_t seed) {
         model_crash(model, away, (enum simdisk_crash)model_pick(model, SIMDISK_CRASH_MODES));
         load(model, 20 + (unsigned)model_pick(model, 60));
         model_drain(model);
-        if (model->with_snapshots) {
+        if (model->with_snapshots && !model->scheduled) {
             model_snapshot(model);
         }
         load(model, 20);
@@ -289,6 +309,11 @@ static void run_seed(uint64_t seed) {
     }
     if (seed % 100 == 1) {
         whole_chunks_are_copied_if_the_record_is_lost(seed);
+        the_record_survives_a_clean_stop(seed);
+        a_record_of_an_earlier_stop_is_not_used(seed);
+        no_chunk_is_compared_after_a_clean_stop_of_all(seed);
+        a_leader_keeps_the_changes_since_a_crashed_members_checkpoint(seed);
+        missed_writes_may_use_the_held_back_space(seed);
         an_interrupted_copy_of_changes_does_not_yield_to_clients(seed);
         records_expire_while_all_members_follow(seed);
         a_replica_catches_up_if_its_link_is_faster_than_the_writes(seed);
@@ -296,34 +321,11 @@ static void run_seed(uint64_t seed) {
     changed_blocks_are_copied_whatever_fails(seed);
 }
 
-static void print_line(void *context, enum cg_log_level level, const char *line) {
-    (void)context;
-    fprintf(stderr, "%" PRIu64 " ms, %d: %s\n", shared.now / CG_NS_PER_MS, (int)level, line);
-}
-
 int main(int argc, char **argv) {
     if (argc > 1 && strcmp(argv[1], "--defects") == 0) {
         bool found = defects_are_found(changed_blocks_are_copied_whatever_fails,
-                                       DEFECTS_OF_CATCHING_UP, CG_DEFECTS_END);
+                                       DEFECTS_OF_CATCHING_UP, DEFECTS_OF_VERSIONS);
         return found ? 0 : 1;
     }
-    uint64_t first = argc > 1 ? strtoull(argv[1], NULL, 10) : 1;
-    uint64_t seeds = argc > 2 ? strtoull(argv[2], NULL, 10) : SEEDS_DEFAULT;
-    if (getenv("COPYGATE_VERBOSE") != NULL) {
-        cg_log_set_sink(print_line, NULL, CG_LOG_INFO);
-    }
-    for (uint64_t seed = first; seed < first + seeds; seed++) {
-        pid_t child = fork(); // the memory of a crashed member is never freed
-        if (child == 0) {
-            run_seed(seed);
-            _exit(0);
-        }
-        int status = -1;
-        if (child < 0 || waitpid(child, &status, 0) != child || status != 0) {
-            fprintf(stderr, "seed %" PRIu64 " failed\n", seed);
-            return 1;
-        }
-    }
-    printf("%" PRIu64 " seeds\n", seeds);
-    return 0;
+    return run_seeds(argc, argv, SEEDS_DEFAULT, run_seed);
 }

@@ -109,8 +109,14 @@ static void change(struct model *model, const struct entry *entry) {
 
 static void apply(struct model *model, const struct entry *entry) {
     if (entry->kind == PRUNE) {
-        cg_versions_prune(&model->chunk.versions, entry->sn, entry->live, entry->live_count, freed,
+        struct cg_versions *versions = &model->chunk.versions;
+        bool prunes = cg_versions_prunes(versions, entry->sn, entry->live, entry->live_count);
+        uint32_t before = versions->change;
+        cg_versions_prune(versions, entry->sn, entry->live, entry->live_count, freed,
                           &model->chunk);
+        if (prunes != (versions->change != before)) {
+            fail(model, "cg_versions_prunes does not say what the prune does");
+        }
     } else {
         change(model, entry);
     }
