@@ -1,8 +1,7 @@
 // SPDX-License-Identifier: BSD-3-Clause
-//
-// What is to be done, worked out when it is asked for: nothing is queued, and what became pointless
-// in the meantime is never said. Persisting comes first, so that a message of the same event finds
-// its entries where they belong.
+// Computes each action when cg_raft_next is called. Nothing is queued, so an action that has become
+// obsolete is never returned. PERSIST_* actions come first, so that the caller has stored the
+// entries before a message from the same event refers to them.
 #include <assert.h>
 
 #include "raft/raft_internal.h"
@@ -72,7 +71,7 @@ static void fill(const struct cg_raft *raft, struct cg_raft_action *out, uint64_
     out->message.term = raft->term;
 }
 
-// ---- What was held back until it is durable
+// ---- Replies, which wait until the state that they promise is durable
 
 static bool next_vote_reply(struct cg_raft *raft, struct cg_raft_action *out) {
     if (!raft->vote_reply_due ||
@@ -86,7 +85,7 @@ static bool next_vote_reply(struct cg_raft *raft, struct cg_raft_action *out) {
     return true;
 }
 
-// What this server can promise to have of the leader's log.
+// Returns the index up to which this server's log is durable and matches the leader's.
 static uint64_t durable_match(const struct cg_raft *raft) {
     uint64_t durable =
         CG_RAFT_MUTATED(ACK_NOT_DURABLE) ? raft->log.last_index : raft->durable_index;
@@ -99,7 +98,7 @@ static uint64_t durable_match(const struct cg_raft *raft) {
 
 static bool next_ack(struct cg_raft *raft, struct cg_raft_action *out) {
     if (!raft->ack_due || raft->leader == 0 || !raft_state_durable(raft)) {
-        return false; // nobody to tell, perhaps because this server asks to be elected
+        return false; // the leader may be unknown because this server is campaigning
     }
     uint64_t match = durable_match(raft);
     bool whole = match >= raft->ack_target;
@@ -131,7 +130,7 @@ static bool next_heartbeat_reply(struct cg_raft *raft, struct cg_raft_action *ou
 static bool next_reply(struct cg_raft *raft, struct cg_raft_action *out) {
     if (raft->reply_due) {
         raft->reply_due = false;
-        // A term that this server could forget is not told; who asks will ask again.
+        // Drop a reply that would reveal a term that is not durable yet. The sender will retry.
         if (raft_state_durable(raft) || raft->reply.term != raft->term) {
             out->type = CG_RAFT_SEND;
             out->message = raft->reply;
@@ -141,7 +140,7 @@ static bool next_reply(struct cg_raft *raft, struct cg_raft_action *out) {
     return next_vote_reply(raft, out) || next_ack(raft, out) || next_heartbeat_reply(raft, out);
 }
 
-// ---- What a leader or candidate says on its own
+// ---- Requests of a leader or candidate
 
 static bool next_vote_request(struct cg_raft *raft, struct cg_raft_action *out) {
     if (!raft_state_durable(raft)) {
@@ -162,7 +161,7 @@ static bool next_vote_request(struct cg_raft *raft, struct cg_raft_action *out) 
 static void fill_heartbeat(struct cg_raft *raft, struct raft_peer *peer,
                            struct cg_raft_message *message) {
     message->type = CG_RAFT_HEARTBEAT;
-    // Only of what this peer is known to have [3.5]; the core of a follower checks as well.
+    // Cap the commit index at what this peer is known to have [3.5]. The follower checks too.
     message->commit = peer->match < raft->commit_index ? peer->match : raft->commit_index;
     message->round = raft->round;
     message->sent_ns = raft->now_ns;

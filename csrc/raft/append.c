@@ -1,6 +1,5 @@
 // SPDX-License-Identifier: BSD-3-Clause
-//
-// The log's end: a leader's own entries, and a follower's side of AppendEntries [3.5].
+// Appending to the log: a leader's own entries, and a follower's side of AppendEntries [3.5].
 #include <assert.h>
 #include <errno.h>
 
@@ -48,8 +47,8 @@ int cg_raft_propose(struct cg_raft *raft, uint64_t now_ns, uint32_t count, uint6
 // ---- Followers
 
 static void refuse(struct cg_raft *raft, const struct cg_raft_message *message) {
-    // Skips whole terms instead of single entries [3.5, end]: no entry above the hint can be the
-    // leader's, as terms only grow along a log.
+    // The hint skips whole terms instead of single entries [3.5, end]. Terms never decrease along a
+    // log, so no entry above the hint can match the leader's.
     uint64_t hint = log_terms_not_above(&raft->log, message->prev_index, message->prev_term);
     if (hint >= message->prev_index) {
         hint = message->prev_index - 1;
@@ -74,7 +73,7 @@ static void truncate(struct cg_raft *raft, uint64_t first) {
     raft_note_cut(raft, first);
 }
 
-// Appends as many of `count` entries after the log's end as the bounds allow; returns how many.
+// Appends as many of the `count` entries as the free runs of terms allow, and returns that number.
 static uint32_t append(struct cg_raft *raft, const struct cg_raft_entry *entries, uint32_t count) {
     uint64_t first = raft->log.last_index + 1;
     uint32_t done = 0;
@@ -91,9 +90,9 @@ static uint32_t append(struct cg_raft *raft, const struct cg_raft_entry *entries
     return done;
 }
 
-// Puts entries after `prev`, where the logs agree. An entry that is there already is left alone:
-// only a conflict removes entries, so that a late message cannot undo what a later one brought and
-// what has been acknowledged [3.5]. Returns up to where the logs agree then.
+// Stores entries after `prev`, where the logs match. Returns the index up to which they then match.
+// An entry that is already present is kept, and only a conflict removes entries. A late message
+// therefore cannot remove entries that a later message added and this server acknowledged [3.5].
 static uint64_t merge(struct cg_raft *raft, uint64_t prev, const struct cg_raft_entry *entries,
                       uint32_t count) {
     uint32_t same = 0;
@@ -131,7 +130,7 @@ void raft_receive_append(struct cg_raft *raft, const struct cg_raft_message *mes
     const struct cg_raft_entry *entries = message->entries;
     uint32_t count = message->count;
     if (prev < raft->commit_index) {
-        // What is committed is in every leader's log: there is nothing to compare.
+        // Committed entries are in every leader's log, so they need no comparison.
         uint64_t known = raft->commit_index - prev;
         if (known >= count) {
             acknowledge(raft, raft->commit_index);
@@ -148,8 +147,8 @@ void raft_receive_append(struct cg_raft *raft, const struct cg_raft_message *mes
     }
     uint64_t agreed = merge(raft, prev, entries, count);
     acknowledge(raft, agreed);
-    // Beyond what this message has shown to agree the log may be another's [3.5, figure: the last
-    // new entry].
+    // Commit only what this message has shown to match. Later entries may come from another leader
+    // [3.5, figure: the last new entry].
     uint64_t bound = CG_RAFT_MUTATED(COMMIT_BEYOND_MATCH) ? raft->log.last_index : agreed;
     raft_set_commit(raft, message->commit < bound ? message->commit : bound);
 }

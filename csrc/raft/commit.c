@@ -1,6 +1,5 @@
 // SPDX-License-Identifier: BSD-3-Clause
-//
-// What is committed [3.6.2].
+// Advancing the commit index [3.6.2].
 #include <assert.h>
 
 #include "raft/raft_internal.h"
@@ -25,7 +24,7 @@ uint64_t raft_quorum_value(const struct cg_raft *raft, uint64_t own,
         sorted[at] = v;
     }
     assert(count > 0);
-    // Descending: a majority is at least at the middle one.
+    // The values are in descending order, so a majority has at least the middle one.
     return sorted[count / 2];
 }
 
@@ -48,8 +47,9 @@ void raft_set_commit(struct cg_raft *raft, uint64_t index) {
     }
 }
 
-// Leader. Counting replicas commits entries of the leader's own term only; older ones are committed
-// by those after them [3.6.2, figure 3.7]. Its own entries count when they are durable [10.2.1].
+// Leader only. Counting replicas commits only entries of the leader's own term. Older entries are
+// committed with a later one [3.6.2, figure 3.7]. The leader counts its own copy once that is
+// durable [10.2.1].
 void raft_advance_commit(struct cg_raft *raft) {
     uint64_t own =
         CG_RAFT_MUTATED(LEADER_COUNTS_NOT_DURABLE) ? raft->log.last_index : raft->durable_index;
@@ -63,7 +63,7 @@ void raft_advance_commit(struct cg_raft *raft) {
     raft_set_commit(raft, index);
     raft->active_ns = raft->now_ns;
     if (!raft->voter && raft->config[raft->config_count - 1].index <= index) {
-        // It has been removed, which is committed: others go on [4.2.2].
+        // The leader's own removal is committed, so it steps down [4.2.2].
         raft_become_follower(raft, raft->term, 0);
     }
 }

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: BSD-3-Clause
-//
-// Who leads [3.4, 3.6.1], with pre-vote [9.6] and with followers that refuse to vote while they
-// hear a leader [4.2.3]: the promise that leases rest on.
+// Leader election [3.4, 3.6.1] with pre-vote [9.6]. A follower refuses to vote while it hears from
+// a leader [4.2.3]. Leases depend on that promise.
 #include <assert.h>
 
 #include "raft/raft_internal.h"
@@ -26,8 +25,9 @@ void raft_become_follower(struct cg_raft *raft, uint64_t term, uint64_t leader) 
         raft->vote_reply_due = false;
     }
     if (news && !(CG_RAFT_MUTATED(AGREEMENT_KEPT) && raft->leader == leader)) {
-        // What is committed is in every leader's log: up to there the logs agree [3.6.3]. No more
-        // is known, even of a server that led before: it may have lost what it had not synced.
+        // Committed entries are in every leader's log, so the logs match up to the commit index
+        // [3.6.3]. Nothing more is known, even if the same server led before: it may have lost
+        // entries that it had not synced.
         raft->verified = raft->commit_index;
         raft->acked = 0;
         raft->ack_target = 0;
@@ -44,7 +44,7 @@ void raft_become_follower(struct cg_raft *raft, uint64_t term, uint64_t leader) 
     raft_reset_election(raft);
 }
 
-// A message of the current term's leader.
+// Records a message from the leader of the current term.
 void raft_heard_leader(struct cg_raft *raft, uint64_t leader) {
     assert(raft->role != CG_RAFT_LEADER);
     if (raft->role != CG_RAFT_FOLLOWER || raft->leader != leader) {
@@ -58,15 +58,15 @@ void raft_heard_leader(struct cg_raft *raft, uint64_t leader) {
     raft_reset_election(raft);
 }
 
-// True while this server may not help to depose a leader [4.2.3].
+// Returns true while this server must not help to depose a leader [4.2.3].
 bool raft_leader_alive(const struct cg_raft *raft) {
     if (raft->role == CG_RAFT_LEADER || raft->quiet) {
-        return true; // quiet: whoever belongs to the group has woken it by its question
+        return true; // a member's vote request wakes a quiet group before this check
     }
     return raft->heard_any && raft->now_ns - raft->heard_ns < raft->options.election_timeout_ns;
 }
 
-// The candidate's log is at least as complete as ours [3.6.1].
+// Returns true if the candidate's log is at least as up to date as ours [3.6.1].
 static bool up_to_date(const struct cg_raft *raft, const struct cg_raft_message *message) {
     if (CG_RAFT_MUTATED(VOTE_ANY_LOG)) {
         return true;
@@ -87,11 +87,15 @@ static void ask_voters(struct cg_raft *raft) {
     }
 }
 
-// Those who heard the leader a moment longer do not answer yet: they are asked again soon, since
-// nobody else may be electable, and then ever more rarely.
+// Schedules the next attempt with exponential backoff, from the heartbeat interval up to the
+// election timeout.
 //
-// The same after a campaign: two that began at the same moment have split the votes. But a vote has
-// to be written first, and must not be given up again and again before it is.
+// After a pre-vote: voters that heard from the leader slightly later do not answer yet. The retry
+// comes soon, because no other server may be electable.
+//
+// After a campaign: two servers that began at the same moment may have split the vote. The delay
+// must grow, because a vote has to be written first. Otherwise every campaign on a slow disk would
+// be abandoned before its votes are durable.
 static void reset_soon(struct cg_raft *raft, unsigned *times) {
     uint64_t pause = raft->options.heartbeat_interval_ns << *times;
     if (pause >= raft->options.election_timeout_ns) {
@@ -115,7 +119,7 @@ static void pre_campaign(struct cg_raft *raft) {
     raft_count_votes(raft);
 }
 
-// Starts an election in a new term [3.4]. Requests leave when term and vote are durable.
+// Starts an election in a new term [3.4]. The requests are sent once term and vote are durable.
 void raft_campaign(struct cg_raft *raft, bool forced) {
     assert(raft->role != CG_RAFT_LEADER && raft_may_lead(raft));
     raft->role = CG_RAFT_CANDIDATE;
@@ -134,8 +138,8 @@ void raft_campaign(struct cg_raft *raft, bool forced) {
     ask_voters(raft);
 }
 
-// A server that its own last configuration leaves out still campaigns while that is not known to be
-// committed: the others may lack its entries and need it to go on [4.2.2].
+// A voter that its last configuration removes still campaigns until it knows that the removal is
+// committed. The other members may lack its entries, and then need it to make progress [4.2.2].
 bool raft_may_lead(const struct cg_raft *raft) {
     if (raft->voter) {
         return true;
@@ -158,8 +162,9 @@ void cg_raft_set_reluctant(struct cg_raft *raft, bool reluctant) {
     raft->reluctant = reluctant;
 }
 
-// A leader serves when it has applied what was committed before it. One that would take long (it
-// has started a moment ago) lets the others try first, once. So does a reluctant one.
+// A new leader serves only after it has applied all earlier committed entries. A server that would
+// need long for that, typically after a restart, lets one election timeout pass so that the others
+// campaign first. So does a reluctant server.
 static bool waits_for_others(struct cg_raft *raft) {
     uint32_t max = raft->options.apply_lag_max;
     bool lags = max != 0 && raft->commit_index - raft->applied_index > max;
@@ -175,7 +180,7 @@ void raft_tick_election(struct cg_raft *raft) {
     if (!raft_may_lead(raft) || raft->quiet || raft->now_ns < raft->election_ns) {
         return;
     }
-    // A leader's first entry would need a run of terms of its own.
+    // A new leader's no-op needs a free run of terms.
     if (!log_terms_room(&raft->log, raft->term + 1)) {
         raft_reset_election(raft);
         return;
@@ -207,7 +212,7 @@ static void become_leader(struct cg_raft *raft) {
     for (uint32_t i = 0; i < raft->peer_count; i++) {
         raft_reset_peer(raft, &raft->peer[i]);
     }
-    // An entry of its own term, to find out what is committed [3.6.2, 6.4].
+    // Committing an entry of its own term shows the leader what is committed [3.6.2, 6.4].
     const struct cg_raft_entry noop = {.term = raft->term, .type = CG_RAFT_ENTRY_NOOP};
     bool appended = raft_append_own(raft, CG_RAFT_FROM_CORE, 1, &noop);
     assert(appended);
@@ -216,7 +221,7 @@ static void become_leader(struct cg_raft *raft) {
     raft_regular_round(raft);
 }
 
-// Counts what has come in; this server's own vote when it is durable.
+// Counts the votes received. In a real election, this server's own vote counts once it is durable.
 void raft_count_votes(struct cg_raft *raft) {
     bool pre = raft->role == CG_RAFT_PRE_CANDIDATE;
     bool self =
@@ -272,7 +277,7 @@ static void reply_vote(struct cg_raft *raft, const struct cg_raft_message *messa
     };
 }
 
-// Changes nothing: a promise about a vote is not given, only an opinion.
+// A pre-vote changes neither term nor vote, and granting it promises nothing.
 static void receive_pre_vote(struct cg_raft *raft, const struct cg_raft_message *message) {
     if (raft_leader_alive(raft)) {
         return;
@@ -281,12 +286,13 @@ static void receive_pre_vote(struct cg_raft *raft, const struct cg_raft_message 
     bool grant = message->term > raft->term && complete;
     reply_vote(raft, message, grant, grant ? message->term : raft->term);
     if (!complete && raft->role == CG_RAFT_FOLLOWER && raft_may_lead(raft)) {
-        raft->election_ns = raft->now_ns; // nobody leads, and who asks cannot: this one may
+        // There is no leader, and the sender's log is behind ours. Campaign now.
+        raft->election_ns = raft->now_ns;
         raft->waited = true;
     }
 }
 
-// At most one vote a term, durable before it is given [3.4, 3.8].
+// Grants at most one vote per term, and replies only once the vote is durable [3.4, 3.8].
 void raft_receive_vote(struct cg_raft *raft, const struct cg_raft_message *message) {
     if (message->pre_vote) {
         receive_pre_vote(raft, message);
@@ -310,7 +316,7 @@ void raft_receive_vote(struct cg_raft *raft, const struct cg_raft_message *messa
         raft_reset_election(raft);
     }
     if (raft->vote_reply_due && raft->vote_reply_granted && !grant) {
-        return; // a vote waits for the disk; the one who is refused will ask again
+        return; // keep the grant that waits for the disk; the refused candidate will retry
     }
     raft->vote_reply_due = true;
     raft->vote_reply_to = message->from;

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: BSD-3-Clause
+// Rounds of heartbeats. They keep followers from campaigning [3.4], confirm reads and leases [6.4],
+// reveal lost messages, and make a leader without a majority step down (check-quorum, [6.2]).
 //
-// Rounds of heartbeats: they keep followers from campaigning [3.4], confirm reads and leases
-// [6.4], tell of lost messages, and let a leader without a majority step down (check-quorum,
-// [6.2]). An idle group stops them (quiescing; not in the dissertation): the last round says so,
-// and whatever happens next starts them again.
+// An idle group stops its heartbeats and becomes quiet (quiescing; not in the dissertation). The
+// last round announces this, and the next activity restarts the heartbeats.
 #include <assert.h>
 #include <errno.h>
 
@@ -20,7 +20,8 @@ void raft_start_round(struct cg_raft *raft) {
     }
 }
 
-// Rounds for reads do not put it off: the leader's timer also finds out that nobody answers.
+// Only regular rounds reset the heartbeat timer. Rounds for reads must not postpone it, because the
+// same timer drives check-quorum.
 void raft_regular_round(struct cg_raft *raft) {
     raft_start_round(raft);
     raft->heartbeat_ns = raft->now_ns + raft->options.heartbeat_interval_ns;
@@ -30,13 +31,14 @@ static uint64_t heard_of(const struct raft_peer *peer) {
     return peer->heard_ns;
 }
 
-// A leader that does not hear from a majority is one that a majority may have replaced.
+// A leader that does not hear from a majority may have been replaced.
 static bool has_quorum(const struct cg_raft *raft) {
     uint64_t heard = raft_quorum_value(raft, raft->now_ns, heard_of);
     return raft->now_ns - heard <= 2 * raft->options.election_timeout_ns;
 }
 
-// A majority has to be there to the last: nobody would notice later that it went before.
+// Returns true if the group may become quiet. A majority must have answered the latest round,
+// because a quiet leader would never notice that it had already lost its majority.
 static bool idle(const struct cg_raft *raft) {
     uint64_t last = raft->log.last_index;
     if (raft->options.quiesce_after_ns == 0 || raft->transferee != 0 || raft->read_count != 0 ||
@@ -61,7 +63,7 @@ static void fall_quiet(struct cg_raft *raft) {
     raft->quiet = true;
 }
 
-// Leader or follower: something has happened.
+// Ends the quiet state of a leader or follower, and restarts its timers.
 void raft_wake_up(struct cg_raft *raft) {
     if (!raft->quiet) {
         return;
@@ -73,7 +75,7 @@ void raft_wake_up(struct cg_raft *raft) {
     }
     raft->active_ns = raft->now_ns;
     for (uint32_t i = 0; i < raft->peer_count; i++) {
-        raft->peer[i].heard_ns = raft->now_ns; // nobody was asked meanwhile
+        raft->peer[i].heard_ns = raft->now_ns; // no replies were due while the group was quiet
     }
     raft_regular_round(raft);
 }
@@ -106,7 +108,9 @@ void raft_receive_heartbeat(struct cg_raft *raft, const struct cg_raft_message *
     raft->heartbeat_reply_due = true;
     raft->heartbeat_round = message->round;
     raft->heartbeat_sent_ns = message->sent_ns;
-    // Of a leader that is gone that may be the last word, behind the news that it is.
+    // A dead leader's last heartbeat can arrive after cg_raft_wake has reported the leader
+    // unreachable. If this follower then became quiet, nothing would wake it. So it ignores
+    // `quiesce` for an election timeout after a wake-up.
     bool news = raft->now_ns - raft->active_ns < raft->options.election_timeout_ns;
     if (message->quiesce && !news && raft->commit_index == raft->log.last_index &&
         raft->verified == raft->log.last_index && message->round == raft->seen_round) {
@@ -114,23 +118,23 @@ void raft_receive_heartbeat(struct cg_raft *raft, const struct cg_raft_message *
     }
 }
 
-// Messages sent before the round was, and not arrived when it was answered, are lost or will be
-// late: they are sent again from there.
+// An append that was sent before this round, and had not arrived when the peer answered the round,
+// is lost or late. Resends from the first missing entry.
 static void resend(struct cg_raft *raft, struct raft_peer *peer,
                    const struct cg_raft_message *message) {
     if (message->round <= peer->sent_round || peer->state == RAFT_SNAPSHOT) {
         return;
     }
     if (peer->state == RAFT_PROBE) {
-        // The peer may have the entries and wait for its disk: repeating them would only use up
-        // the link and its memory.
+        // The peer may have the entries and be waiting for its disk. Probe without entries, because
+        // repeating them would waste bandwidth and the peer's memory.
         peer->probing = false;
         peer->bare = true;
         return;
     }
     if (message->received < peer->match && !CG_RAFT_MUTATED(RESTARTED_NOT_TOLD)) {
-        // It has started again since, and may not take for committed what it does not know to be
-        // ours. In an idle group no entry would tell it.
+        // The peer has restarted, and no longer knows how far its log matches ours. It cannot
+        // commit beyond that point, and in an idle group no new entry would tell it. A probe does.
         raft_start_probe(peer, peer->match + 1);
         return;
     }
@@ -157,7 +161,7 @@ int raft_receive_heartbeat_reply(struct cg_raft *raft, const struct cg_raft_mess
     if (message->match > peer->match && !CG_RAFT_MUTATED(WINDOW_NOT_REOPENED)) {
         raft_matched(raft, peer, message->match);
         if (raft->role != CG_RAFT_LEADER) {
-            return 0; // its own removal is committed
+            return 0; // the leader's own removal was committed
         }
     }
     resend(raft, peer, message);
@@ -169,7 +173,7 @@ int raft_receive_heartbeat_reply(struct cg_raft *raft, const struct cg_raft_mess
 void cg_raft_wake(struct cg_raft *raft, uint64_t now_ns) {
     raft->now_ns = now_ns;
     raft_wake_up(raft);
-    raft->active_ns = now_ns; // also of one that was about to fall quiet
+    raft->active_ns = now_ns; // also keeps a group awake that was about to become quiet
 }
 
 int cg_raft_probe(struct cg_raft *raft, uint64_t now_ns) {

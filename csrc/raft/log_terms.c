@@ -15,7 +15,7 @@ void log_terms_init(struct log_terms *log, struct log_run *memory, uint32_t max,
     };
 }
 
-// The last run that begins at or below `index` (one does).
+// Returns the last run that begins at or below `index`. There must be one.
 static uint32_t run_of(const struct log_terms *log, uint64_t index) {
     uint32_t low = 0;
     uint32_t high = log->count;
@@ -95,7 +95,7 @@ uint64_t log_terms_not_above(const struct log_terms *log, uint64_t index, uint64
     if (index <= log->base_index || log->count == 0) {
         return log->base_index;
     }
-    // Terms only grow along the log, so whole runs can be stepped over.
+    // Terms never decrease along the log, so whole runs can be skipped.
     uint32_t at = run_of(log, index);
     while (log->run[at].term > term) {
         index = log->run[at].first - 1;

@@ -1,10 +1,12 @@
 // SPDX-License-Identifier: BSD-3-Clause
-//
-// Who belongs to the group [4]. One server at a time, so that majorities before and after overlap
-// [4.1]; learners are fed and not counted [4.2.1]. A configuration counts from the moment it is in
-// the log, committed or not, and goes when its entry goes [4.1]. No change before the leader's
-// no-op is committed: without that two leaders can each change one server of an old configuration
-// and share no majority (Ongaro, raft-dev, July 2015).
+// Membership changes [4].
+// - One server changes at a time, so that the old and new majorities overlap [4.1].
+// - Learners receive entries, but do not count toward a majority [4.2.1].
+// - A configuration takes effect as soon as it is in the log, committed or not. It is rolled back
+//   if its entry is truncated [4.1].
+// - No change begins before the leader's no-op is committed. Otherwise two leaders could each
+//   change one server of an old configuration, with majorities that do not overlap (Ongaro,
+//   raft-dev, July 2015).
 #include <assert.h>
 #include <errno.h>
 #include <string.h>
@@ -47,12 +49,12 @@ const struct cg_raft_config *cg_raft_config(const struct cg_raft *raft) {
     return &raft->config[last].config;
 }
 
-// Makes the peers those of the last configuration; who stays keeps its progress.
+// Updates the peers to the last configuration. A peer that remains keeps its progress.
 void raft_adopt_config(struct cg_raft *raft) {
     const struct cg_raft_config *config = cg_raft_config(raft);
     raft->voter = false;
     uint32_t kept = 0;
-    for (uint32_t i = 0; i < raft->peer_count; i++) { // the removed ones go
+    for (uint32_t i = 0; i < raft->peer_count; i++) { // drop the removed peers
         bool stays = false;
         for (uint32_t j = 0; j < config->count; j++) {
             stays = stays || config->member[j].id == raft->peer[i].id;
@@ -131,10 +133,10 @@ static int promote(struct cg_raft *raft, struct cg_raft_member *member) {
     const struct raft_peer *peer = raft_peer(raft, member->id);
     if (peer == NULL || peer->state != RAFT_REPLICATE ||
         raft->log.last_index - peer->match > raft->options.promote_lag_max) {
-        return -EAGAIN; // a majority that waits for its catching up cannot commit [4.2.1]
+        return -EAGAIN; // a majority that needs a lagging voter cannot commit [4.2.1]
     }
     if (peer->match < raft->config[raft->config_count - 1].index) {
-        return -EAGAIN; // who knows no configuration, not even as a learner, is no voter
+        return -EAGAIN; // the learner must have the current configuration before it votes
     }
     member->learner = false;
     return 0;
@@ -174,9 +176,10 @@ bool raft_only_voter(const struct cg_raft *raft) {
     return raft->voter && voters(cg_raft_config(raft)) == 1;
 }
 
-// No protocol makes this safe: a minority declares itself the group. The configuration is an entry
-// of a term in which nobody else can be elected, since this server has voted for itself. As the
-// only voter it then wins the next election like any other.
+// A minority declares itself the group, which no protocol can make safe. The new configuration is
+// an entry in a new term. No other server can be elected in that term, because the lost members do
+// not vote and this server has voted for itself. As the only voter, it then wins the next election
+// in the normal way.
 static int force(struct cg_raft *raft, uint64_t now_ns, uint64_t id) {
     if (id != raft->options.id || !raft->voter) {
         return -EINVAL;

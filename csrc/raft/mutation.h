@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: BSD-3-Clause
-//
-// Defects that the simulator puts into the core to see that it finds them (tests/sim/mutations.c
-// says what each one is). Outside the simulator's build all of this is the constant false.
+// Defects that the simulator injects into the core, to prove that it detects them.
+// tests/sim/mutations.c describes each one. In every other build, CG_RAFT_MUTATED is the constant
+// false.
 #ifndef CG_RAFT_MUTATION_H
 #define CG_RAFT_MUTATION_H
 

@@ -1,8 +1,7 @@
 // SPDX-License-Identifier: BSD-3-Clause
-//
-// What is durable. Everything to be persisted gets a ticket; tickets become durable in order. An
-// answer that promises something (a vote, a term, entries) leaves when its ticket is durable
-// [3.8: persisted before responding].
+// Tracks what is durable. Each PERSIST_* action gets a ticket, and tickets become durable in order.
+// A reply that promises a vote, a term or entries is sent only once its ticket is durable [3.8:
+// persisted before responding].
 #include <assert.h>
 
 #include "raft/raft_internal.h"
@@ -14,8 +13,8 @@ void raft_note_append(struct cg_raft *raft, enum cg_raft_source source, uint64_t
     raft->append_first = first;
 }
 
-// Entries from `first` on are about to be replaced: writes of the old ones that are still on their
-// way say nothing about the new ones.
+// Records that the entries from `first` on are about to be replaced. Writes of the old entries may
+// still be in flight, and their completion must not mark the new entries durable.
 void raft_note_cut(struct cg_raft *raft, uint64_t first) {
     if (raft->durable_index >= first) {
         raft->durable_index = first - 1;
@@ -46,7 +45,7 @@ void cg_raft_durable(struct cg_raft *raft, uint64_t now_ns, uint64_t ticket, uin
     if (raft->role == CG_RAFT_LEADER) {
         raft_advance_commit(raft);
     } else if (raft->role == CG_RAFT_CANDIDATE) {
-        raft_count_votes(raft); // for itself
+        raft_count_votes(raft); // its own vote may have become durable
     }
     raft_check(raft);
 }

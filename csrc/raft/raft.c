@@ -137,7 +137,7 @@ int cg_raft_start(struct cg_raft *raft, uint64_t now_ns) {
     raft->role_changed = true;
     raft_reset_election(raft);
     if (raft->voter && raft->peer_count == 0 && log_terms_room(&raft->log, raft->term + 1)) {
-        raft_campaign(raft, false); // nobody else could be leading
+        raft_campaign(raft, false); // there is no other member that could be the leader
     }
     raft_check(raft);
     return 0;
@@ -219,7 +219,7 @@ static bool from_leader(const struct cg_raft_message *message) {
            message->type == CG_RAFT_TIMEOUT_NOW;
 }
 
-// From a server of an older term: it learns of ours [3.3, figure: reply false if term < ours].
+// Sends our term to a leader of an older term [3.3, figure: reply false if term < ours].
 static void answer_stale(struct cg_raft *raft, const struct cg_raft_message *message) {
     if (!from_leader(message) || message->type == CG_RAFT_TIMEOUT_NOW) {
         return;
@@ -237,7 +237,7 @@ static void answer_stale(struct cg_raft *raft, const struct cg_raft_message *mes
 
 static int dispatch(struct cg_raft *raft, const struct cg_raft_message *message) {
     if (raft->role == CG_RAFT_LEADER && from_leader(message)) {
-        return -EBADMSG; // two leaders in a term: somebody's disk or identity is not its own
+        return -EBADMSG; // two leaders in one term: a server has the wrong disk or identity
     }
     switch (message->type) {
     case CG_RAFT_APPEND:
@@ -260,8 +260,8 @@ static int dispatch(struct cg_raft *raft, const struct cg_raft_message *message)
     return 0;
 }
 
-// Answers to the last heartbeats of a leader that falls quiet are no news, nor is a removed server
-// that asks whether it might campaign.
+// Returns true if the message wakes a quiet group. Replies to the leader's last heartbeats and
+// appends do not. Nor does a pre-vote request from a removed server.
 static bool disturbs(struct cg_raft *raft, const struct cg_raft_message *message) {
     if (message->type == CG_RAFT_VOTE && message->pre_vote) {
         return raft_peer(raft, message->from) != NULL;
@@ -270,8 +270,8 @@ static bool disturbs(struct cg_raft *raft, const struct cg_raft_message *message
            (message->type != CG_RAFT_HEARTBEAT_REPLY && message->type != CG_RAFT_APPEND_REPLY);
 }
 
-// The only voter of a committed configuration has no leader but itself. Who says otherwise was
-// removed, or was given up as lost and is back (CG_RAFT_FORCE).
+// The only voter of a committed configuration can have no other leader, so it ignores non-members.
+// Such a sender was removed, or was given up as lost (CG_RAFT_FORCE) and has returned.
 static bool from_stranger(struct cg_raft *raft, const struct cg_raft_message *message) {
     return raft_only_voter(raft) &&
            raft->config[raft->config_count - 1].index <= raft->commit_index &&

@@ -1,14 +1,16 @@
 // SPDX-License-Identifier: BSD-3-Clause
+// Linearizable reads without a log entry [6.4]. A read is confirmed by a round of heartbeats, or
+// served under a lease [6.4.1].
 //
-// Linearizable reads without a log entry [6.4]: confirmed by a round of heartbeats, or under a
-// lease [6.4.1].
+// The lease. After a message from the leader, a follower does not vote for an election timeout E on
+// its own clock (election.c). A majority that answered a round sent at time t therefore prevents
+// any election until t + E on its clocks. With clock rates within 1 +- d of true time, E on a
+// follower's clock lasts at least E / (1 + d). So the leader may count E (1 - d) / (1 + d) on its
+// own clock.
 //
-// The lease. A follower does not vote for an election timeout E of its clock after it heard the
-// leader (election.c), so a majority that answered a round sent at time t keeps others from being
-// elected until t + E by their clocks. With rates within 1 +- d of true time, E of theirs is at
-// least E / (1 + d), and the leader may count E (1 - d) / (1 + d) of its own. A transfer breaks the
-// promise: whoever is told to campaign may be elected at once. Nothing tells when that order can no
-// longer arrive, so the lease is void for the rest of the term; rounds then confirm reads.
+// A transfer breaks the promise, because the target of TIMEOUT_NOW can be elected immediately. That
+// message can be delayed indefinitely, so the lease is void for the rest of the term. Rounds of
+// heartbeats then confirm the reads.
 #include <assert.h>
 #include <errno.h>
 
@@ -62,8 +64,8 @@ static struct raft_read *read_at(const struct cg_raft *raft, uint32_t position) 
     return &raft->read[(raft->read_first + position) % raft->options.reads_max];
 }
 
-// The order of [6.4]: the no-op is committed; note the commit index; hear from a majority that this
-// is still the leader; answer when that index is applied.
+// The steps of [6.4]: require that the no-op is committed, record the commit index, have a majority
+// confirm that this server still leads, and answer once that index is applied.
 int cg_raft_read(struct cg_raft *raft, uint64_t now_ns, uint64_t id) {
     if (raft->role != CG_RAFT_LEADER) {
         return -EPERM;
@@ -78,8 +80,8 @@ int cg_raft_read(struct cg_raft *raft, uint64_t now_ns, uint64_t id) {
     uint64_t index;
     bool leased = cg_raft_read_index(raft, now_ns, &index) || CG_RAFT_MUTATED(READ_NOT_CONFIRMED);
     if (!leased) {
-        // The rounds under way were sent before the read came and say nothing about now. One new
-        // round serves all reads that come before it is handed out.
+        // Rounds in flight were sent before this read arrived, so they cannot confirm it. One new
+        // round serves all reads that arrive before cg_raft_next returns its heartbeats.
         bool fresh = true;
         for (uint32_t i = 0; i < raft->peer_count; i++) {
             fresh = fresh && raft->peer[i].heartbeat_due;

@@ -1,8 +1,7 @@
 // SPDX-License-Identifier: BSD-3-Clause
-//
-// A leader feeds its peers [3.5], pipelined and with flow control [10.2.1]: where a peer's log
-// agrees is found by single messages (PROBE), then messages follow one another within a window of
-// messages and bytes (REPLICATE); who needs what is gone gets a snapshot.
+// Replication from the leader to its peers [3.5], with pipelining and flow control [10.2.1]. Single
+// messages find the point where a peer's log matches (PROBE). Messages are then pipelined within a
+// window of messages and bytes (REPLICATE). A peer that needs compacted entries gets a snapshot.
 #include <assert.h>
 #include <errno.h>
 
@@ -82,15 +81,15 @@ static void ask_snapshot(struct raft_peer *peer) {
     peer->ask_snapshot = true;
 }
 
-// The next message for `peer`, if there is one to send now.
+// Fills in the next append for `peer`. Returns false if there is none to send now.
 bool raft_fill_append(struct cg_raft *raft, struct raft_peer *peer,
                       struct cg_raft_message *message) {
     if (peer->starved || !window_open(raft, peer)) {
         return false;
     }
     if (peer->next <= raft->log.base_index) {
-        // It may have them all the same, and not know that they are ours: where the log begins is
-        // asked about first.
+        // The peer may have the compacted entries without knowing that they match ours. Probe at
+        // the start of the log before resorting to a snapshot.
         raft_start_probe(peer, raft->log.base_index + 1);
     }
     bool bare = peer->state == RAFT_PROBE && peer->bare;
@@ -122,24 +121,24 @@ void cg_raft_peer_ready(struct cg_raft *raft, uint64_t id) {
     }
 }
 
-// The peer has told that it has all up to `match`, durably.
+// Handles the peer's report that its log is durable and matches ours up to `match`.
 void raft_matched(struct cg_raft *raft, struct raft_peer *peer, uint64_t match) {
     if (peer->state == RAFT_SNAPSHOT && match < raft->log.base_index) {
         return;
     }
-    if (match > peer->match) { // answers may be late or doubled: match never falls within a term
+    if (match > peer->match) { // replies can be late or duplicated; match never falls in a term
         peer->match = match;
     }
     if (peer->state == RAFT_PROBE && peer->match < raft->log.base_index &&
         peer->next > raft->log.base_index) {
-        // After a restart it knows of less than it has: the probe finds out, where going back to
-        // what it knows would end in a snapshot.
+        // After a restart, a peer reports less than it has. Let the probe find the real match,
+        // because going back to the reported index would cause a snapshot.
         raft_advance_commit(raft);
         return;
     }
     if (peer->state == RAFT_PROBE && peer->bare && peer->next == peer->match + 1 &&
         peer->next <= raft->log.last_index) {
-        // The logs agree, but the peer has dropped the entries: it gets one message, not a window.
+        // The logs match, but the peer has dropped the entries. Send one message, not a window.
         raft_start_probe(peer, peer->next);
     } else if (peer->state != RAFT_REPLICATE) {
         peer->state = RAFT_REPLICATE;
@@ -154,16 +153,16 @@ void raft_matched(struct cg_raft *raft, struct raft_peer *peer, uint64_t match) 
     raft_advance_transfer(raft);
 }
 
-// The logs disagree before `next`: goes back by terms, not by entries [3.5, end].
+// Handles a rejected append. Moves `next` back by whole terms, not by single entries [3.5, end].
 static void refused(struct cg_raft *raft, struct raft_peer *peer,
                     const struct cg_raft_message *message) {
     if (message->prev_index <= peer->match || peer->state == RAFT_SNAPSHOT ||
         (peer->state == RAFT_PROBE && message->prev_index != peer->next - 1)) {
-        return; // an answer to something older
+        return; // a reply to an older message
     }
     uint64_t next = log_terms_not_above(&raft->log, message->hint_index, message->hint_term) + 1;
     if (message->hint_index < raft->log.base_index) {
-        next = message->hint_index + 1; // further back than this log goes
+        next = message->hint_index + 1; // before the start of our log
     }
     raft_start_probe(peer, next > peer->match ? next : peer->match + 1);
     if (peer->next <= raft->log.base_index) {

@@ -1,7 +1,6 @@
 // SPDX-License-Identifier: BSD-3-Clause
-//
-// The log's beginning [5]. A snapshot is state that somebody else keeps (a list of chunk files);
-// the core knows up to which entry it goes, that entry's term, and the configuration as of it.
+// Compaction and snapshots [5]. The caller stores a snapshot's state (a list of chunk files). The
+// core knows only its last index, that entry's term, and the configuration as of that entry.
 #include <assert.h>
 #include <errno.h>
 
@@ -27,7 +26,7 @@ void cg_raft_snapshot_sent(struct cg_raft *raft, uint64_t id, uint64_t index, bo
     if (raft->role != CG_RAFT_LEADER || peer == NULL || peer->state != RAFT_SNAPSHOT) {
         return;
     }
-    // Probed either way: if the state did not arrive, the refusal leads to the next snapshot.
+    // Probe in both cases. If the snapshot did not arrive, the rejection triggers another one.
     uint64_t next =
         ok && index > peer->match && index <= raft->log.last_index ? index + 1 : peer->match + 1;
     raft_start_probe(peer, next);
@@ -46,7 +45,7 @@ int cg_raft_snapshot_installed(struct cg_raft *raft, uint64_t now_ns, uint64_t i
     raft->now_ns = now_ns;
     struct log_terms *log = &raft->log;
     if (index <= log->last_index && log_terms_at(log, index) == term) {
-        log_terms_compact(log, index); // the log goes on from it and stays [5.3]
+        log_terms_compact(log, index); // the log continues the snapshot, so it is kept [5.3]
     } else if (!CG_RAFT_MUTATED(SNAPSHOT_KEEPS_LOG) || index > log->last_index) {
         log_terms_init(log, log->run, log->max, index, term);
         raft_config_reset(raft, index, config);

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: BSD-3-Clause
-//
-// Handing leadership over [3.10]: no new proposals; the target gets all entries; then it is told to
-// campaign at once, with a mark that makes voters ignore that the old leader lives. If it does not
-// take over within an election timeout the leader goes on.
+// Leadership transfer [3.10]. The leader refuses new proposals and sends the target all entries. It
+// then sends TIMEOUT_NOW, and the target campaigns immediately. Its requests are marked `forced`,
+// so that voters grant them although the old leader is alive. If the target does not take over
+// within an election timeout, the leader accepts proposals again.
 #include <assert.h>
 #include <errno.h>
 
@@ -53,10 +53,11 @@ void raft_advance_transfer(struct cg_raft *raft) {
     }
     raft->transfer_sent = true;
     peer->timeout_due = true;
-    raft->lease_void = true; // the promise that it rests on can be broken from here on (read.c)
+    raft->lease_void = true; // the target can now be elected during the lease (read.c)
 }
 
-// An order older than what has been heard of the leader since is not followed: it would disturb.
+// Ignores a TIMEOUT_NOW that is older than the latest heartbeat round, or whose age is unknown
+// because no round has been seen. A stale one would disrupt the group.
 void raft_receive_timeout_now(struct cg_raft *raft, const struct cg_raft_message *message) {
     raft_heard_leader(raft, message->from);
     if (!raft->voter || raft->seen_round == 0 || message->round < raft->seen_round ||
