@@ -1,17 +1,16 @@
 // SPDX-License-Identifier: BSD-3-Clause
+// A copyset's replicated log. It connects the raft core (csrc/raft) to the disk's write-ahead log
+// (WAL), the clock and the other members. The state machine above it proposes entries, receives all
+// committed entries in order ("delivery"), and checks whether it may answer reads.
 //
-// A copyset's replicated log: the raft core (csrc/raft) driven over the disk's log, the clock and
-// the messages of the other members. The state machine above it proposes entries, is given all
-// committed ones in order, and asks whether it may answer reads.
+// A member ID has the chunkserver's ID in its low 32 bits, and the incarnation that the MDS
+// assigned in its high 32 bits. A blank replica therefore never has the ID of a lost one.
 //
-// A member's id is the chunkserver's id in the low 32 bits and in the high ones the incarnation
-// that the MDS gave it, so that a blank replica never has the id of a lost one.
+// The proposals and the completed writes of one reactor iteration are passed to the core together,
+// at its end. Callbacks (of events, proposals and reads) may call any function here except
+// cg_copyset_log_destroy. events.lease may call none.
 //
-// What is proposed, and what becomes durable, during an iteration of the reactor goes to the core
-// at its end, together. Callbacks (struct cg_copyset_log_events and those of proposals and reads)
-// may call anything here but cg_copyset_log_destroy.
-//
-// One reactor thread.
+// Everything runs on one reactor thread.
 #ifndef CG_CHUNKSERVER_LOG_COPYSET_LOG_H
 #define CG_CHUNKSERVER_LOG_COPYSET_LOG_H
 
@@ -27,33 +26,40 @@
 
 struct cg_copyset_log;
 
-// The proposer's memory, until the entry was given to events.committed with it, or `failed` was
+// Owned by the proposer. It must stay valid until it is passed to events.committed, or `failed` is
 // called.
 struct cg_log_proposal {
-    struct cg_log_entry *entry; // the proposer's reference passes to the log when it is taken
-    uint64_t index;             // valid from cg_copyset_log_propose on
-    // Not known to be committed. -ESTALE: leadership is lost; it may still commit, so that clients
-    // try again and the window tells doubles. -EIO: the disk is retired. Never inside propose.
+    struct cg_log_entry *entry; // a successful propose takes over the proposer's reference
+    uint64_t index;             // set by cg_copyset_log_propose
+    // Called if the entry is not known to be committed, but never inside cg_copyset_log_propose.
+    // - -ESTALE: this replica lost its leadership, was stopped, or has no free run of terms. The
+    //   entry may still be committed. Clients retry, and the request window detects the duplicate.
+    // - -EIO or -ENOMEM: the disk or this replica is retired.
     void (*failed)(struct cg_log_proposal *proposal, int error);
-    struct cg_list node; // the log's
+    struct cg_list node; // private
 };
 
 struct cg_copyset_log_events {
-    // `entry` is committed and durable here. In order, each index once, also NOOP and CONFIG, which
-    // change nothing and count. `proposal`: the one made here that it comes from, else NULL. The
-    // callee takes a reference to keep the entry. False: cannot take it now; it is offered again
-    // after cg_copyset_log_resume.
+    // Delivers `entry`, which is committed and is durable on this disk. Entries are delivered in
+    // order, each index once. That includes NOOP and CONFIG entries, which change no data but take
+    // an index. `proposal` is the entry's local proposal, or NULL. The callee must take a reference
+    // to keep the entry. If it returns false, the entry is offered again after
+    // cg_copyset_log_resume.
     bool (*committed)(void *context, struct cg_log_entry *entry, struct cg_log_proposal *proposal);
-    // Leader, readiness or term are different. Proposals that failed by it have been told.
+    // The leader, the readiness or the term has changed. The proposals that failed as a result have
+    // already been notified.
     void (*role_changed)(void *context);
-    // Leader: `member` needs entries that are gone. Its answer: cg_copyset_log_snapshot_sent.
+    // Leader: `member` needs compacted entries, so the callee must copy the state to it. The callee
+    // reports the result with cg_copyset_log_snapshot_sent.
     void (*send_snapshot)(void *context, uint64_t member);
-    // Local readers may read until end_ns of the log's clock; 0: not at all; UINT64_MAX: there is
-    // nobody else. May be called inside any call; must not call back.
+    // Local readers may read until `end_ns` on the log's clock. 0: they may not read. UINT64_MAX:
+    // this is the only member, so there is no limit. May be called inside any call, and must not
+    // call the log.
     void (*lease)(void *context, uint64_t end_ns);
     void *context;
-    // In place of `committed`, for an entry from before the start: it has no payload, but says
-    // where that is (outline.c). False: `committed` is to get it whole. NULL: that is always so.
+    // Offered before `committed` for an entry that was restored at startup. The entry has no
+    // payload, only the payload's position in the WAL (outline.c). True: the entry is delivered.
+    // False: `committed` receives the whole entry. May be NULL, which is like false.
     bool (*outlined)(void *context, struct cg_log_entry *entry);
 };
 
@@ -65,69 +71,74 @@ struct cg_copyset_log_options {
     const struct cg_log_home *home; // NULL: all entries are logged whole
 };
 
-// What a checkpoint saves of a copyset's log, and what a start gives back.
+// The part of a checkpoint that belongs to a copyset's log. It is passed back at startup.
 struct cg_copyset_log_saved {
     uint64_t term;
     uint64_t vote;
-    uint64_t index; // applied
+    uint64_t index; // the last applied entry
     uint64_t index_term;
     struct cg_raft_config config; // as of `index`
-    // Not saved: where a replay must begin to find what this does not contain; UINT64_MAX: nothing.
+    // Not stored on disk: the WAL position from which a replay finds the entries after `index`.
+    // UINT64_MAX: there are none.
     uint64_t replay_lsn;
-    // Nor this: what follows `index` was delivered, and is not applied for long.
+    // Not stored on disk: entries after `index` were delivered, but have long been unapplied.
     bool behind;
 };
 
-// ---- Life: create -> restore, for every record of the group in the order of the log -> start
+// ---- Life cycle: create, restore each of the group's records in WAL order, start
 
-// `saved`: the checkpoint's; or for a new replica all zeros with the founding configuration, which
-// is empty if it joins a group. Returns 0, -EINVAL, -ENOMEM, or -EEXIST if the disk has a log of
-// this group.
+// `saved` comes from the checkpoint. For a new replica it is all zeros except for the founding
+// configuration, which is empty if the replica joins an existing group. Returns 0, -EINVAL,
+// -ENOMEM, or -EEXIST if the disk already has a log for this group.
 int cg_copyset_log_create(const struct cg_copyset_log_options *options,
                           const struct cg_copyset_log_saved *saved, struct cg_copyset_log **out);
 
-// A record as cg_wal_open reports it; the payload is not kept but read back when it is needed.
-// Records that `saved` contains may be given too. Returns 0, -EBADMSG for one that cannot be, or
-// -ENOMEM, -ENOSPC.
+// Restores a record that cg_wal_open has reported. The payload is not kept, and is read back when
+// it is needed. Records that `saved` already covers may be passed too. Returns 0, -EBADMSG for an
+// invalid record, -ENOMEM or -ENOSPC.
 int cg_copyset_log_restore(struct cg_copyset_log *log, uint64_t lsn,
                            const struct cg_wal_record *record);
 
-// Begins. Nothing above the base (`saved`, or an INSTALL record's index) counts as committed until
-// the group says so; a sole voter does at once. Returns 0, -ENOMEM, or -EBADMSG if the log had a
-// gap.
+// Starts the log. Entries above the base (saved->index, or an INSTALL record's index) count as
+// committed only once the group confirms them. A sole member needs no other server for that.
+// Returns 0, -ENOMEM, or -EBADMSG if the log has a gap.
 int cg_copyset_log_start(struct cg_copyset_log *log);
 
-// Falls silent for good: proposals fail with -ESTALE, reads with -EPERM.
+// Stops the log permanently. Pending proposals fail with -ESTALE and reads with -EPERM, possibly
+// inside this call.
 void cg_copyset_log_stop(struct cg_copyset_log *log);
 
-// True if nothing of it is under way in the log on disk.
+// Returns true if the log has no append or fetch in progress in the WAL.
 bool cg_copyset_log_idle(const struct cg_copyset_log *log);
 
-// A log that was never started, or is stopped or retired, and idle.
+// The log must be idle, and must be stopped, retired or never started.
 void cg_copyset_log_destroy(struct cg_copyset_log *log);
 
 // ---- Entries
 
-// Returns 0: taken, one of the two callbacks follows. -EPERM: not the leader, or not ready;
-// -EAGAIN: too much is under way, or leadership is being transferred; -EIO: retired. Nothing has
-// changed then.
+// Proposes an entry. Returns 0 if it is accepted, and then events.committed or proposal->failed
+// follows. After an error nothing has changed:
+// - -EPERM: this replica is not the leader, or is not ready.
+// - -EAGAIN: too many entries are uncommitted, memory is short, or leadership is being transferred.
+// - -EIO: the disk is retired.
 int cg_copyset_log_propose(struct cg_copyset_log *log, struct cg_log_proposal *proposal);
 
-// A message of another member; an APPEND with message->count entries, of which references are
-// taken. message->entries is not looked at.
+// Handles a message from another member. For an APPEND, `entries` has message->count entries, and
+// the log takes its own references to those that it keeps. message->entries is ignored.
 void cg_copyset_log_receive(struct cg_copyset_log *log, const struct cg_raft_message *message,
                             struct cg_log_entry *const *entries);
 
-// See events.committed. Delivery goes on at the end of this iteration.
+// Resumes delivery at the end of this iteration, after events.committed has returned false.
 void cg_copyset_log_resume(struct cg_copyset_log *log);
 
-// Everything up to `index`, which was delivered, is in the chunk files (or changes nothing there).
+// Reports that all entries up to `index`, which must be delivered, are applied: they are in the
+// chunk files, or change nothing there.
 void cg_copyset_log_applied(struct cg_copyset_log *log, uint64_t index);
 
-// A connection to a chunkserver was lost, or is back.
+// Reports that the connection to a chunkserver was lost or restored, which wakes a quiet group.
 void cg_copyset_log_peer(struct cg_copyset_log *log, uint32_t chunkserver, bool up);
 
-// ---- Entries that the log on disk does not give back, as unreadable sectors do
+// ---- Entries that cannot be read back from the WAL, for example because of a bad sector
 
 struct cg_log_missing {
     uint64_t index;
@@ -135,62 +146,71 @@ struct cg_log_missing {
     uint32_t payload_length;
 };
 
-// Whether one is waited for to be applied, and which. Other members have it, and it is the same
-// there: index and term tell.
+// Returns true, and describes the entry, if delivery waits for such an entry. Any other member's
+// entry with the same index and term is identical, and can replace it.
 bool cg_copyset_log_missing(const struct cg_copyset_log *log, struct cg_log_missing *out);
-// Gives it, as another member has it; what is not wanted (any more) is left alone.
+// Supplies the missing entry, fetched from another member. The log takes its own reference. An
+// entry that is not, or no longer, missing is ignored.
 void cg_copyset_log_supply(struct cg_copyset_log *log, struct cg_log_entry *entry);
-// Nobody has it: the copyset falls silent here.
+// Reports that no member has the missing entry. This retires the replica.
 void cg_copyset_log_unhelped(struct cg_copyset_log *log);
 
-// For another member: 0 and a reference; -EAGAIN: it is being read, ask again; -ENOENT.
+// Looks up an entry for another member. Returns 0 with a reference in *out, -EAGAIN if the entry is
+// being read from the WAL (call again later), or -ENOENT.
 int cg_copyset_log_entry(struct cg_copyset_log *log, uint64_t index, uint64_t term,
                          struct cg_log_entry **out);
 
 // ---- Leadership and reads
 
-// Leads, and its term's no-op was delivered, and so all before it: takes proposals, serves reads.
+// Returns true if this replica leads and has delivered its term's no-op, and thus all earlier
+// entries. Only then does it accept proposals and serve reads.
 bool cg_copyset_log_ready(const struct cg_copyset_log *log);
 uint64_t cg_copyset_log_leader(const struct cg_copyset_log *log); // member id; 0: unknown
 
-// A read may be answered now from what was delivered.
+// Returns true if the lease allows a read to be answered now from the delivered entries.
 bool cg_copyset_log_can_read(struct cg_copyset_log *log);
 
 struct cg_log_read {
-    // 0: the read may be answered now. -EPERM: not the leader (any more). -EAGAIN: too many wait,
-    // or it is not known yet what is committed. -EIO: retired. Never inside cg_copyset_log_read.
+    // Called once, never inside cg_copyset_log_read, with one of these results:
+    // - 0: the read may be answered now.
+    // - -EPERM: this replica is not, or no longer, the leader.
+    // - -EAGAIN: too many reads are waiting, or the leader's no-op is not committed yet.
+    // - -EIO: the disk or this replica is retired.
     void (*done)(struct cg_log_read *read, int status);
-    // The log's
+    // Private.
     struct cg_list node;
     uint64_t round;
     uint64_t index;
 };
 
-// Asks the other members first. `read` is the caller's memory until `done`.
+// Confirms the leadership with a round of heartbeats, for a read without the lease. The caller owns
+// `read`, which must stay valid until `done`.
 void cg_copyset_log_read(struct cg_copyset_log *log, struct cg_log_read *read);
 
 // ---- Members
 
-// As cg_raft_change: begins; -EPERM, -EAGAIN, -EINVAL, -ENOSPC, -EIO. It counts when the CONFIG
-// entry was delivered. FORCE of a replica that is half copied is -EINVAL.
+// Begins a membership change, as cg_raft_change. The change is complete when its CONFIG entry is
+// delivered. Returns 0, -EPERM, -EAGAIN, -EINVAL, -ENOSPC or -EIO. FORCE returns -EINVAL for a
+// partly copied replica (cg_copyset_log_install_discard).
 int cg_copyset_log_change(struct cg_copyset_log *log, enum cg_raft_change kind, uint64_t member);
 
-// As cg_raft_probe: -EPERM, -EAGAIN, -EIO.
+// As cg_raft_probe. Returns 0, -EPERM, -EAGAIN or -EIO.
 int cg_copyset_log_probe(struct cg_copyset_log *log);
 
 // As cg_raft_set_reluctant.
 void cg_copyset_log_set_reluctant(struct cg_copyset_log *log, bool reluctant);
 
-// Hands leadership to `member`, as cg_raft_transfer: -EPERM, -EINVAL, -EAGAIN, -EIO.
+// Transfers leadership to `member`, as cg_raft_transfer. Returns 0, -EPERM, -EINVAL, -EAGAIN or
+// -EIO.
 int cg_copyset_log_transfer(struct cg_copyset_log *log, uint64_t member);
 
-// Leader: that is under way, and proposals are refused.
+// Returns true while this leader is transferring its leadership, and so refuses proposals.
 bool cg_copyset_log_transferring(const struct cg_copyset_log *log);
 
-// Bytes of the entries that are in the log and have not been delivered.
+// Returns the bytes of the entries that are in the log and have not been delivered.
 uint64_t cg_copyset_log_undelivered(const struct cg_copyset_log *log);
 
-// Bytes of the entries after `index` that are in the log. Of many entries, it is an estimate.
+// Returns the bytes of the log's entries after `index`. For many entries this is an estimate.
 uint64_t cg_copyset_log_bytes_after(const struct cg_copyset_log *log, uint64_t index);
 
 struct cg_copyset_log_peer_status {
@@ -206,14 +226,14 @@ struct cg_copyset_log_status {
     uint64_t leader; // member id; 0: unknown
     uint64_t base_index;
     uint64_t last_index;
-    uint64_t last_term; // of that entry
+    uint64_t last_term; // the term of last_index
     uint64_t durable_index;
     uint64_t commit_index;
     uint64_t delivered_index;
     uint64_t applied_index;
     struct cg_raft_config config; // the last one in the log
-    uint64_t config_index;        // of its entry, committed if not above commit_index
-    uint64_t now_ns;              // to compare progress.heard_ns with
+    uint64_t config_index;        // of its entry, which is committed if <= commit_index
+    uint64_t now_ns;              // on the clock of progress.heard_ns
     uint32_t peer_count;          // leader only
     struct cg_copyset_log_peer_status peer[CG_RAFT_MEMBERS_MAX];
 };
@@ -221,44 +241,49 @@ void cg_copyset_log_status(const struct cg_copyset_log *log, struct cg_copyset_l
 
 // ---- Checkpoints
 
-// What to save when everything up to `index` (applied, not below the last one saved) is to be in
-// the chunk files.
+// Fills *out for a checkpoint that makes all entries up to `index` durable in the chunk files.
+// `index` must be applied, and not below that of the last checkpoint.
 void cg_copyset_log_capture(const struct cg_copyset_log *log, uint64_t index,
                             struct cg_copyset_log_saved *out);
 
-// A checkpoint with `saved` is durable. Entries up to saved->index are kept for lagging members
-// where they lie at or above keep_from_lsn in the log on disk, the others are forgotten. Returns
-// the lowest lsn that this group needs; UINT64_MAX: none.
+// Reports that a checkpoint with `saved` is durable. Entries up to saved->index are discarded,
+// except that those at or above keep_from_lsn in the WAL are kept for lagging members. Returns the
+// lowest LSN that this group still needs, or UINT64_MAX if it needs none.
 uint64_t cg_copyset_log_saved(struct cg_copyset_log *log, const struct cg_copyset_log_saved *saved,
                               uint64_t keep_from_lsn);
 
-// ---- Copying state to a member that lacks entries which are gone
+// ---- Copying the state to a member that needs compacted entries
 
-// Receiver: would a state as of index and term be news? Not if the log has that entry already.
+// Receiver: returns true if it can use a state as of `index` and `term`. Returns false if the log
+// already has that entry.
 bool cg_copyset_log_wants_snapshot(const struct cg_copyset_log *log, uint64_t index, uint64_t term);
 
-// From here until installed or abort no entries are taken from the leader, and nothing is
-// delivered. May be called before cg_copyset_log_start.
+// Receiver: suspends appends from the leader, and delivery, until the installation succeeds or is
+// aborted. May be called before cg_copyset_log_start.
 void cg_copyset_log_install_begin(struct cg_copyset_log *log);
-// What is in the chunk files does not fit the log any more: only `installed` ends it. The entries
-// that the log has are not kept; whoever lacks an entry that is committed cannot lead, and what it
-// has beyond is not needed by anybody.
+// Receiver: reports that the chunk files no longer match the log. The installation can then no
+// longer be aborted, and only cg_copyset_log_installed ends it. The log drops its entries. That is
+// safe because a replica that lacks a committed entry cannot become leader, and no other member
+// needs its remaining entries.
 void cg_copyset_log_install_discard(struct cg_copyset_log *log);
 void cg_copyset_log_install_abort(struct cg_copyset_log *log);
 
-// The state (index, index_term, config) is here and durable. Writes the record that makes it count;
-// done(user, 0) when it does: the log goes on at state->index + 1. Otherwise done(user, error), and
-// it is still as after install_begin: -EAGAIN campaigning, try again a little later; -EINVAL not
-// wanted any more; -ENOMEM; -EIO. `done` is never called inside this call.
+// Receiver: reports that the state (index, index_term, config) is durable on this disk, and writes
+// the INSTALL record that activates it. `done` is never called inside this call. With status 0 the
+// log continues at state->index + 1. After an error the installation is still in progress:
+// - -EAGAIN: this replica is campaigning. Try again shortly.
+// - -EINVAL: the state is no longer wanted.
+// - -ENOMEM or -EIO.
 void cg_copyset_log_installed(struct cg_copyset_log *log, const struct cg_copyset_log_saved *state,
                               void (*done)(void *user, int status), void *user);
 
-// Leader: `member` copies the state as of `index` or later: entries above it are kept longer, up to
-// three quarters of the log on disk, until it has caught up, its copy fails, or leadership is lost.
+// Leader: reports that `member` is copying the state as of `index` or later. The entries above
+// `index` are then kept longer, within three quarters of the WAL. That ends when the member has
+// caught up, its copy fails, or this replica loses its leadership.
 void cg_copyset_log_snapshot_begun(struct cg_copyset_log *log, uint64_t member, uint64_t index);
 
-// Leader: the copying has ended, asked for by events.send_snapshot or not; with `ok` the member has
-// all up to `index`.
+// Leader: reports that a copy has finished, whether or not events.send_snapshot requested it. If
+// `ok`, the member has the state up to `index`.
 void cg_copyset_log_snapshot_sent(struct cg_copyset_log *log, uint64_t member, uint64_t index,
                                   bool ok);
 

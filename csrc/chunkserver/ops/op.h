@@ -1,28 +1,29 @@
 // SPDX-License-Identifier: BSD-3-Clause
+// Operations on chunks: mutations, which go through the copyset's log, and reads. Everything runs
+// on one reactor thread.
 //
-// Operations on chunks: mutations, which go through the copyset's log, and reads. One reactor
-// thread.
+// Only a ready leader executes mutations and reads, except for `local` reads. If the copyset has no
+// such leader, a request is held for at most CG_HOLD_NS. The result is REDIRECTED, with the
+// leader's member ID if it is known, when that time expires, another member leads, or this replica
+// loses its leadership. A redirected mutation may have been logged, and may still take effect. The
+// client repeats it with the same sequence number, and the request window detects the duplicate.
 //
-// Only the copyset's leader mutates and reads, once it is ready. A request that finds none is held
-// for at most CG_HOLD_NS; elsewhere, and for those whose leader stops leading, the answer is
-// REDIRECTED with the leader's member id if that is known. What was redirected may have been logged
-// and may still take effect: clients repeat it with the same number, which the window recognises.
-// That goes for a disk that has failed, too, unless it has the only replica: then it is DISK_FAIL.
-// A store that is only suspended always redirects.
+// A failed disk also redirects, unless it has the only replica, in which case the result is
+// DISK_FAIL. A store that is only suspended always redirects.
 //
-// The life of a 4 KiB write on its leader, and where it may wait:
-//   service/write.c     the request is checked, and becomes a struct cg_mutation
-//   ops/leader_gate.c   it waits for a leader, for an election at most
-//   ops/fair_gate.c     a busy volume's write waits while quiet volumes write
-//   ops/mutate.c        a retry is recognised; the write waits for others of the same blocks
-//   ops/propose.c       is there room (admission.c)? The entry is made, and given to the log
-//   log/actions.c       the log gives it to the disk and to the other members
-//   wal/writer.c        it waits for the disk: one write for all that came together
-//   peers/send.c        and for a majority, which does the same
-//   log/notify.c        it is committed, in the order of the log
-//   ops/commit.c        epochs and request windows decide; the client is answered
-//   ops/apply.c         the blocks go to the chunk file, and are unlocked
-// Later checkpoint/ makes the chunk file durable, so that the log may forget the entry.
+// The path of a 4 KiB write on its leader, and where it may wait:
+//   service/write.c     checks the request, and builds a struct cg_mutation
+//   ops/leader_gate.c   waits for a leader, for at most an election timeout
+//   ops/fair_gate.c     delays a busy volume's write while quiet volumes write
+//   ops/mutate.c        recognizes a retry; waits for other writes of the same blocks
+//   ops/propose.c       checks for space (admission.c), builds the entry and proposes it
+//   log/actions.c       passes the entry to the WAL and to the other members
+//   wal/writer.c        waits for the disk, with one write for all concurrent entries
+//   peers/send.c        waits for a majority, whose members do the same
+//   log/notify.c        delivers the committed entry, in log order
+//   ops/commit.c        checks the epoch and the request window, and replies to the client
+//   ops/apply.c         writes the blocks to the chunk file, and unlocks them
+// Later, checkpoint/ makes the chunk file durable, so that the log can discard the entry.
 #ifndef CG_CHUNKSERVER_OPS_OP_H
 #define CG_CHUNKSERVER_OPS_OP_H
 
@@ -45,56 +46,56 @@ enum cg_op_kind {
     CG_MUTATE_ZERO,
     CG_MUTATE_TRIM,
     CG_MUTATE_DELETE,
-    CG_MUTATE_PRUNE, // versions that no snapshot needs
+    CG_MUTATE_PRUNE, // discards the versions that no snapshot needs
     CG_MUTATE_EPOCH,
 };
 
 struct cg_mutation {
     enum cg_op_kind kind;
     bool no_hole; // ZERO: keep the blocks allocated
-    // The volume is a clone: a hole is its parent's data. ZERO, of whole blocks: they are the
-    // chunk's afterwards, but take no space unless `no_hole` asks for it.
+    // The volume is a clone, in which a hole shows the parent's data. A ZERO of whole blocks
+    // therefore leaves no holes. Its blocks still take no space unless `no_hole` is set.
     bool clone;
-    bool only_missing; // WRITE, of whole blocks: those that are no holes stay as they are
+    bool only_missing; // WRITE of whole blocks: write only the blocks that are holes
     bool has_epoch;    // check `epoch` of `file_id` when the entry is applied
     bool has_client;   // client_id, sequence and settled_below are set
-    bool own_only;     // OTHER_VOLUME also for a chunk whose volume is not known
+    bool own_only;     // return OTHER_VOLUME also for a chunk whose volume is unknown
     struct cg_copyset *copyset;
     uint64_t chunk_id;
     uint64_t file_id; // 0: not known
-    uint64_t place;   // the chunk's in that volume (chunks/format.h); 0: not known
+    uint64_t place;   // the chunk's position in that volume (chunks/format.h); 0: not known
     uint64_t epoch;
     uint64_t sn;
-    uint64_t snapshot;        // as in struct cg_chunk_op, like the next two: the caller's until
-    const uint8_t *snapshots; // `done`
+    uint64_t snapshot;        // this and the next two: as in struct cg_chunk_op
+    const uint8_t *snapshots; // must stay valid until `done`
     uint32_t snapshot_count;
     uint64_t client_id;
     uint64_t sequence;
     uint64_t settled_below;
     uint32_t offset; // bytes, any alignment; offset + size is inside the chunk
     uint32_t size;
-    // The CRC-32C of each 4 KiB of the data, the caller's until `done`; NULL: not known.
+    // The CRC-32C of each 4 KiB of the data, which must stay valid until `done`. NULL: not known.
     const uint32_t *block_crcs;
-    // WRITE: `size` bytes at buffer->data + data_offset, where data_offset % 4096 == offset % 4096
-    // and the last block is whole inside the buffer. COMPARE_AND_WRITE: the data to write is there,
-    // the data to compare with in the `size` bytes before. The store takes a reference and fills up
-    // the first and the last block in place.
+    // WRITE: the data is `size` bytes at buffer->data + data_offset. data_offset % 4096 must equal
+    // offset % 4096, and the last block must lie wholly inside the buffer. COMPARE_AND_WRITE: the
+    // same, and the `size` bytes before the data are the bytes to compare. The store takes a
+    // reference, and completes the first and last block in place.
     struct cg_buffer *buffer;
     uint32_t data_offset;
-    // Called once, possibly inside cg_store_mutate. `status` is a cg_status.
+    // Called once, possibly inside cg_store_mutate.
     void (*done)(void *user, const struct cg_mutation_result *result);
     void *user;
 };
 
 struct cg_mutation_result {
     cg_status status;
-    uint64_t index;           // of the log entry; else the copyset's applied index
-    uint32_t mismatch_offset; // MISCOMPARE: first differing byte, from `offset` on
-    uint64_t leader;          // REDIRECTED: its member id; 0 if it is not known
-    uint64_t volume_sn;       // BACKWARD: the volume has this number at least
+    uint64_t index;           // of the log entry, or without one the applied index
+    uint32_t mismatch_offset; // MISCOMPARE: first differing byte, relative to `offset`
+    uint64_t leader;          // REDIRECTED: the leader's member ID; 0: not known
+    uint64_t volume_sn;       // BACKWARD: a lower bound of the volume's snapshot number
 };
 
-// Copies `mutation`.
+// Starts a mutation. Copies `mutation`, but not the memory to which it points.
 void cg_store_mutate(struct cg_store *store, const struct cg_mutation *mutation);
 
 // ---- Reads
@@ -109,16 +110,17 @@ enum cg_read_kind {
 
 struct cg_read_result {
     cg_status status;
-    uint64_t index;                    // applied
-    uint64_t sn;                       // the chunk's
-    uint64_t older[CG_READ_OLDER_MAX]; // INFO: what snapshots need, the highest first
+    uint64_t index;                    // the copyset's applied index
+    uint64_t sn;                       // the chunk's snapshot number
+    uint64_t older[CG_READ_OLDER_MAX]; // INFO: the numbers of older versions, highest first
     uint32_t older_count;
-    uint64_t leader;          // REDIRECTED: its member id; 0 if it is not known
+    uint64_t leader;          // REDIRECTED: the leader's member ID; 0: not known
     const uint8_t *data;      // `size` bytes
-    struct cg_buffer *buffer; // holds them; take a reference to keep it
-    uint32_t crc;             // of them, if asked for
-    // STATUS, and DATA if asked for: a bit for each of the chunk's that is no hole, or differs;
-    // those outside of the range mean nothing. Valid in `done`.
+    struct cg_buffer *buffer; // holds `data`; take a reference to keep it
+    uint32_t crc;             // of `data`, with `tells_crc`
+    // STATUS, and DATA with `tells_holes`: a bitmap of the chunk's blocks. A bit is set if the
+    // block is allocated or, with `since`, has changed. Bits outside the queried range are
+    // meaningless. Valid only inside `done`.
     const uint8_t *blocks;
 };
 
@@ -128,16 +130,19 @@ struct cg_query {
     uint64_t chunk_id;
     uint64_t file_id; // as in struct cg_mutation
     uint64_t place;
-    uint64_t snapshot; // DATA, STATUS: as it shows the chunk; 0: as it is
-    uint64_t since;    // STATUS: what differs from this snapshot; 0: what is allocated
+    uint64_t snapshot; // DATA, STATUS: the snapshot to read; 0: the current data
+    uint64_t since;    // STATUS: report changes since this snapshot; 0: report allocation
     uint32_t offset;   // bytes, inside the chunk
     uint32_t size;
     bool own_only;    // as in struct cg_mutation
-    bool tells_holes; // DATA: `blocks` are told, too
-    bool tells_crc;   // DATA, of whole blocks: `crc` is told, too
-    bool local; // what is applied here, whoever leads: may be older than what was acknowledged
-    // And local: also soon after a start, before all that may have been applied earlier has been
-    // applied again. What power loss tore reads as CRC_FAIL, or as it was, until then.
+    bool tells_holes; // DATA: also return `blocks`
+    bool tells_crc;   // DATA of whole blocks: also return `crc`
+    // Reads what this replica has applied, even if it does not lead. The data may lack acknowledged
+    // writes.
+    bool local;
+    // With `local`: also read soon after a restart, before all entries that may have been applied
+    // earlier are applied again. Until then, a block that a power loss tore reads as CRC_FAIL or as
+    // its old data.
     bool torn;
     // Called once, possibly inside cg_store_read.
     void (*done)(void *user, const struct cg_read_result *result);
@@ -153,66 +158,68 @@ bool cg_copyset_lacks_chunk(struct cg_copyset *copyset, uint64_t id);
 
 // ---- Waiting for damage to be repaired (cg_store_events.repair)
 
-// Bad blocks of a chunk that are to be fetched from another replica, or its metadata with all
-// blocks.
+// A wait for bad blocks of a chunk to be fetched from another replica. With `metadata`, the chunk's
+// metadata and all its blocks are fetched.
 struct cg_repair_wait {
     struct cg_copyset *copyset;
     uint64_t chunk_id;
     uint32_t first; // blocks
     uint32_t count;
-    uint64_t snapshot; // as it shows them; 0: as they are
+    uint64_t snapshot; // the snapshot whose blocks are needed; 0: the current data
     bool metadata;
-    void (*done)(struct cg_repair_wait *repair, int status); // 0: all are well
-    struct cg_list node;                                     // the repair's
+    void (*done)(struct cg_repair_wait *repair, int status); // 0: all are repaired
+    struct cg_list node;                                     // private to the repair
 };
 
-// ---- Room for new data
+// ---- Space for new data
 
-// What the disk lacks for new data. Everything else goes on.
+// What the disk lacks for storing new data. All other operations continue.
 enum cg_shortage {
     CG_SHORT_OF_NOTHING,
     CG_SHORT_OF_SPACE,
-    CG_SHORT_OF_INODES, // of the file system: files cannot be made
+    CG_SHORT_OF_INODES, // the file system cannot create files
 };
 enum cg_shortage cg_store_shortage(const struct cg_store *store);
 
-// Whether the log takes entries now. It usually does on a full disk.
+// Returns true if the log accepts entries now. It usually does even on a full disk.
 bool cg_store_can_log(const struct cg_store *store);
 
-// The other one's disk has no room for new data, or has some (again).
+// Records whether another chunkserver's disk is too full for new data.
 void cg_store_peer_full(struct cg_store *store, uint32_t chunkserver, bool full);
-// Takes over what a predecessor knew of that.
+// Copies what cg_store_peer_full has recorded in `from`, the store that this one replaces.
 void cg_store_inherit_peers(struct cg_store *store, const struct cg_store *from);
 
-// ---- For those who lock blocks, or replace a chunk's file, on their own
+// ---- For code outside ops/ that locks blocks or replaces a chunk's file
 
-// Reads of these blocks wait: they will have other content. The caller has locked them, or waits
-// until he can.
+// Announces that these blocks will get new content, so that reads of them wait. The caller has
+// locked the blocks, or is waiting for the lock.
 void cg_chunk_announce(struct cg_chunk *chunk, uint32_t first, uint32_t count);
-// The file has it.
+// Ends cg_chunk_announce, once the file has the new content, and wakes the waiting reads.
 void cg_chunk_withdraw(struct cg_chunk *chunk, uint32_t first, uint32_t count);
-// The chunk's deletion is committed, and waits for it.
+// Returns true if a committed deletion of the chunk is waiting to be applied.
 bool cg_ops_deleting(const struct cg_chunk *chunk);
 
-// ---- For the store: life, and the events of a copyset's log
+// ---- For the store: life cycle, and the events of a copyset's log
 
 int cg_ops_create(struct cg_store *store); // 0 or -ENOMEM
 void cg_ops_destroy(struct cg_store *store);
-// Tries nothing again by itself any more: the store is about to be closed.
+// Prepares for closing the store: stops retrying stalled operations, and redirects those that wait
+// for fair admission.
 void cg_ops_stop(struct cg_store *store);
-// Now and then: what is stalled is tried again, should there have been no memory for a timer.
+// Call it periodically. Retries stalled operations, in case there was no memory for their timer.
 void cg_ops_tick(struct cg_store *store);
 
-// Nothing is under way but what waits for space, or for its chunk to be repaired.
+// Returns true if no operation or read is in progress, apart from committed operations that wait
+// for space or for their chunk's repair.
 bool cg_ops_idle(const struct cg_store *store);
-// Requests wait for the disk, besides `reads` reads. Those that the page cache serves are over by
-// the time anyone could look.
+// Returns true if any mutation, or more than `reads` reads, are waiting for the disk. Reads that
+// the page cache serves complete immediately, so they are never counted.
 bool cg_ops_busy(const struct cg_store *store, uint32_t reads);
-// Something that was committed cannot be applied now.
+// Returns true if a committed entry is stalled, which means that it cannot be applied now.
 bool cg_ops_stalled(const struct cg_store *store);
-// The copyset's oldest entry that is not applied is such a one.
+// Returns true if the copyset's oldest unapplied entry is stalled.
 bool cg_copyset_stalled(const struct cg_copyset *copyset);
-// How many mutations have waited for fair admission.
+// Returns how many mutations have waited for fair admission.
 uint64_t cg_ops_delayed(const struct cg_store *store);
 
 // See cg_copyset_log_options and cg_copyset_log_events.
@@ -221,10 +228,12 @@ bool cg_commit(void *context, struct cg_log_entry *entry, struct cg_log_proposal
 bool cg_commit_outline(void *context, struct cg_log_entry *entry);
 void cg_ops_leader_changed(struct cg_copyset *copyset);
 
-// Ends what waits for a leader, or is to be logged, or waits for its range: the disk is retired.
+// Call it when the disk is retired. Fails the requests that wait for a leader, for fair admission
+// or for their chunk, and drops the committed operations that wait for their range.
 void cg_ops_fail(struct cg_store *store);
-// The copyset is being removed: ends what waits for a leader or for fair admission; and, once it is
-// `gone`, lets go of what is committed and waits for its range.
+// For a copyset that is being removed. cg_leader_gate_fail fails the requests that wait for a
+// leader or for fair admission. Once the copyset is `gone`, cg_copyset_give_up drops the committed
+// operations that wait for their range.
 void cg_leader_gate_fail(struct cg_copyset *copyset, cg_status status);
 void cg_copyset_give_up(struct cg_copyset *copyset);
 
