@@ -1,31 +1,54 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""One of three replicas is away for a while, and catches up while the writes continue."""
+"""One of three replicas is away for a while, and catches up while the writes and a schedule of
+snapshots continue. Also what the deletion of a snapshot writes."""
 
 import contextlib
+import http.client
+import math
+import os
+import random
 import re
+import shutil
+import threading
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import NamedTuple
 
 from chaos.network import Network, missing
 from checksums import compare_writes
 from loads import say
+from support import libnbd
 from support.process import Daemon, says, unix_accepts
+from support.stack import Stack
 from support.tools import CLEAN_ENV, COPYGATE, RUN_FOLDER, run, which
 from support.waiting import wait_until
 from targets import Target
+from window import Counters, settle
 
-_RELEASE = "de8bc43a"
-_SIZE = "8G"
+from gateway.api.snapshots import Snapshots
+
+_MIB, _GIB = 1 << 20, 1 << 30
+_BLOCK, _CHUNK = 4096, 16 * _MIB
+_RELEASE = "266153f2"
+_SIZE = 8 * _GIB
+_AGED = 512 * _MIB  # at the start of the volume; each old snapshot has its own version of it
+_OLD_SNAPSHOTS = 12
+_PERIOD_S = 15
+_TRIMS = 4  # of 1 MiB, in each period
+_FREE_SPACE = 64 * _GIB
+_PRUNED_CHUNKS = 16384
+_WARM_UP_S = 20
 _AWAY_S = 75
-_LIMIT_S = 1200
+_LIMIT_S = 600
 
 
 class _Outage(NamedTuple):
     seconds: float  # from the start of the chunkserver until the cluster is healthy
-    written: int  # bytes, while it was away
+    missed: int  # bytes written while it was away; a block counts once
     copied: int
+    write_rate: float  # bytes per second
 
 
 class _Cluster:
@@ -44,11 +67,18 @@ class _Cluster:
             self._far = self._start(name, host, argv)
             wait_until(lambda: says(self._far.log, " ready at "), name)
         wait_until(self._is_healthy, "a healthy cluster")
-        self._run(COPYGATE, "volume", "create", "v", _SIZE)
+        self._run(COPYGATE, "volume", "create", "v", str(_SIZE))
         serve = [COPYGATE, "nbd", "serve", "v", "--listen", f"unix:{self._socket}"]
         self._start("nbd", "near", serve)
         wait_until(lambda: unix_accepts(self._socket), "the NBD server")
-        self._run(*self._fio("--rw=write", "--bs=1M", "--iodepth=4", "--rate=80m"))
+        self._uri = libnbd.unix_uri(str(self._socket), "v")
+        fill = ("--rw=write", "--bs=1M", "--iodepth=4", "--rate=80m")
+        self._run(*self._fio(_SIZE, *fill))
+        for number in range(_OLD_SNAPSHOTS):
+            self._run(COPYGATE, "snapshot", "create", f"v@old-{number}")
+            self._run(*self._fio(_AGED, *fill))
+        self._run(COPYGATE, "snapshot", "create", "v@recent-0")
+        self._recent = 0
 
     def _start(self, name: str, host: str, argv: list[str]) -> Daemon:
         env = {**CLEAN_ENV, "COPYGATE_MDS": self._mds}
@@ -65,9 +95,34 @@ class _Cluster:
     def _is_healthy(self) -> bool:
         return self._run(COPYGATE, "status", "--check", status=None) == 0
 
-    def _fio(self, *options: str) -> list[str]:
-        uri = f"--uri=nbd+unix:///v?socket={self._socket}"
-        return ["fio", "--thread", "--name=job", "--ioengine=nbd", uri, f"--size={_SIZE}", *options]
+    def _fio(self, span: int, *options: str) -> list[str]:
+        job = ["--name=job", "--ioengine=nbd", f"--uri={self._uri}", f"--size={span}"]
+        # Without a new seed, each run would write the same data.
+        return ["fio", "--thread", *job, "--randrepeat=0", *options]
+
+    def _keep_schedule(self, span: int, stop: threading.Event) -> None:
+        """In each period, a new snapshot replaces the recent one, and ranges are trimmed."""
+        handle = libnbd.connect(self._uri)
+        due = time.monotonic()
+        while not stop.wait(due - time.monotonic()):
+            due += _PERIOD_S
+            self._run(COPYGATE, "snapshot", "create", f"v@recent-{self._recent + 1}")
+            self._run(COPYGATE, "snapshot", "delete", f"v@recent-{self._recent}")
+            self._recent += 1
+            for offset in random.sample(range(0, span, _MIB), _TRIMS):
+                handle.trim(_MIB, offset)
+        libnbd.close(handle)
+
+    @contextlib.contextmanager
+    def _schedule(self, span: int) -> Iterator[None]:
+        stop = threading.Event()
+        with ThreadPoolExecutor(1) as pool:
+            keeping = pool.submit(self._keep_schedule, span, stop)
+            try:
+                yield
+            finally:
+                stop.set()
+            keeping.result()
 
     def limit_link(self, rate: str) -> None:
         """Limits the traffic towards the third chunkserver."""
@@ -75,30 +130,41 @@ class _Cluster:
         self._run(which("tc") or "tc", "qdisc", "replace", "dev", "eth0", "root", *bucket)
 
     def _copied(self) -> int:
-        amounts = re.findall(r"copied the state .*, (\d+) KiB in", self._far.log.read_text())
-        return sum(map(int, amounts)) << 10
+        """By the third chunkserver since its start, including copies that did not finish."""
 
-    def outage(self, block: int, iops: int) -> _Outage:
+        def metrics() -> str:
+            server = http.client.HTTPConnection(self._network.address("far"), 6713, timeout=60)
+            with contextlib.closing(server):
+                server.request("GET", "/metrics")
+                return server.getresponse().read().decode()
+
+        page = self._network.on("far", metrics)
+        [value] = re.findall(r"^copygate_chunkserver_copied_bytes_total (.+)$", page, re.M)
+        return int(float(value))
+
+    def outage(self, span: int, block: int, iops: int) -> _Outage:
         """Kills the third chunkserver under steady random writes, and starts it again."""
         options = [f"--bs={block}", f"--rate_iops={iops}", "--rw=randwrite", "--norandommap"]
         options += ["--iodepth=8", "--time_based", f"--runtime={2 * _LIMIT_S}"]
         wait_until(self._is_healthy, "a healthy cluster", limits=5)
-        load = self._start("fio", "near", self._fio(*options))
-        time.sleep(20)
-        before = self._copied()
-        self._far.kill()
-        time.sleep(_AWAY_S)
-        began = time.monotonic()
-        self._far.start()
-        while not self._is_healthy() and time.monotonic() - began < _LIMIT_S:
-            time.sleep(2)
-        seconds = time.monotonic() - began
+        load = self._start("fio", "near", self._fio(span, *options))
+        with self._schedule(span):
+            time.sleep(_WARM_UP_S)
+            self._far.kill()
+            time.sleep(_AWAY_S)
+            began = time.monotonic()
+            self._far.start()
+            while not self._is_healthy() and time.monotonic() - began < _LIMIT_S:
+                time.sleep(2)
+            seconds = time.monotonic() - began
         if not load.running:
             raise RuntimeError(f"fio has failed; see {load.log}")
         load.stop()
         reached = re.findall(r"write: IOPS=([\d.]+)(k?)", load.log.read_text())[-1]
         rate = float(reached[0]) * (1000 if reached[1] else 1)
-        return _Outage(seconds, int(rate * block * _AWAY_S), self._copied() - before)
+        # The share of the span that so many random writes are expected to hit.
+        share = 1 - math.exp(-rate * block * _AWAY_S / span)
+        return _Outage(seconds, int(share * span), self._copied(), rate * block)
 
 
 @contextlib.contextmanager
@@ -106,32 +172,83 @@ def _cluster(folder: Path) -> Iterator[_Cluster]:
     folder.mkdir()
     with Network(["near", "far"], folder) as network, contextlib.ExitStack() as held:
         yield _Cluster(folder, network, held)
+    shutil.rmtree(folder)
+
+
+def _write_each_chunk(stack: Stack) -> None:
+    data = os.urandom(_BLOCK)
+    offsets = range(0, _PRUNED_CHUNKS * _CHUNK, _CHUNK)
+    with (
+        stack.new_session() as session,
+        session.core() as client,
+        client.open_volume("v") as volume,
+        ThreadPoolExecutor(16) as pool,
+    ):
+        list(pool.map(lambda offset: volume.pwrite(data, offset), offsets))
+
+
+def _checkpoint(stack: Stack) -> None:
+    """Chunkservers defer the writing of chunk metadata until a checkpoint, as at a clean stop."""
+    settle(stack.folder)
+    for daemon in stack.chunkservers:
+        daemon.stop()
+    for daemon in stack.chunkservers:
+        daemon.start()
+    wait_until(lambda: stack.copygate("status", "--check", status=None).returncode == 0, limits=5)
+    settle(stack.folder)
+
+
+def _deletion_bytes(folder: Path) -> int:
+    """What reaches the disk when a snapshot is deleted that has no version of its own."""
+    with Stack(folder, replicas=3) as stack, stack.new_session() as session:
+        snapshots = Snapshots(session)
+        stack.create_volume("v", str(_PRUNED_CHUNKS * _CHUNK))
+        for name in ("v@old", "v@same"):
+            _write_each_chunk(stack)
+            snapshots.create(name)
+        _checkpoint(stack)
+        before = Counters.now(folder).device_bytes
+        snapshots.delete("v@same")
+        wait_until(lambda: len(snapshots.list("v")) == 1, "the deletion", interval=0.5, limits=5)
+        _checkpoint(stack)
+        written = Counters.now(folder).device_bytes - before
+    shutil.rmtree(folder)
+    if written == 0:
+        raise RuntimeError(f"the kernel does not count the writes to the disk of {folder}")
+    return written
 
 
 def _describe(outage: _Outage) -> str:
     return (
-        f"{outage.written >> 20} MiB written while away, {outage.copied >> 20} MiB copied, "
-        f"healthy after {outage.seconds:.0f} s"
+        f"{outage.write_rate / _MIB:.1f} MiB/s of writes, {outage.missed >> 20} MiB missed, "
+        f"{outage.copied >> 20} MiB copied, healthy after {outage.seconds:.0f} s"
     )
 
 
 def measure_catch_up(folder: Path, rounds: int) -> list[Target]:
-    """The bytes and the time to catch up, and the cost for a healthy cluster."""
+    """The bytes and the time to catch up, and the costs for a healthy cluster."""
     if reason := missing():
         say(f"  catching up is not measured: {reason}")
         return []
+    if shutil.disk_usage(folder).free < _FREE_SPACE:
+        say(f"  catching up is not measured: it needs {_FREE_SPACE // _GIB} GiB free in {folder}")
+        return []
     with _cluster(folder / "catch-up") as cluster:
-        small = cluster.outage(4 << 10, 3000)
+        small = cluster.outage(_AGED, 4 << 10, 3000)
         say(f"  4K writes: {_describe(small)}")
         if small.copied == 0:
             raise RuntimeError("the log reached back over the outage, so nothing was copied")
         cluster.limit_link("200mbit")
-        slow = cluster.outage(32 << 10, 480)
+        slow = cluster.outage(_SIZE, 32 << 10, 480)
         say(f"  32K writes on 200 Mbit/s: {_describe(slow)}")
-    bytes_title = "Catching up, 4K writes: bytes copied for each byte missed"
+    deletion_mib = _deletion_bytes(folder / "deletion") / _MIB
+    say(f"  a deletion that frees nothing: {deletion_mib:.0f} MiB written")
+    deletion_title = f"Written by a deletion that frees nothing, {_PRUNED_CHUNKS:,} chunks"
+    bytes_title = "Catching up beside snapshots, 4K writes: bytes copied for each byte missed"
     time_title = f"Catching up after {_AWAY_S} s, 15 MiB/s of writes on 200 Mbit/s"
     return [
-        Target(bytes_title, 4, small.copied / small.written, False, "x", _describe(small)),
+        Target(bytes_title, 4, small.copied / small.missed, False, "x", _describe(small)),
         Target(time_title, 300, slow.seconds, False, "s", _describe(slow)),
+        Target(deletion_title, 100, deletion_mib, False, "MiB", "three replicas"),
         compare_writes(folder, _RELEASE, 0.95, rounds),
     ]
