@@ -220,6 +220,24 @@ def test_reader_without_the_mds_never_gets_rewritten_data(mds, cluster, session,
             wait_until(lambda: read.result() and not reader.pread(4096, 0))
 
 
+def test_fenced_reader_makes_no_local_reads(mds, session, name):
+    with (
+        session.core() as writing,
+        writing.open_volume(name, allow_mixed=True) as writer,
+        core.Client(mds) as client,
+        client.open_volume(name, read_only=True) as reader,
+    ):
+        wait_until(lambda: reader.pread(4096, 0) and reader.stats().local_reads)
+        epoch = writer.info().epoch
+        session.call(
+            MarkRollbackRequest(fileName=f"/{name}", epoch=epoch, source="", incomplete=True)
+        )
+        with pytest.raises(FencedError):
+            wait_until(lambda: reader.block_status(4096, 0) is None)
+        with pytest.raises(FencedError):
+            reader.pread(4096, 0)
+
+
 @pytest.mark.parametrize("has_table", [True, False])
 def test_exported_volume_needs_take_over(
     cluster, session, name, rewrite, *, has_table, monkeypatch

@@ -63,6 +63,7 @@ bool vol_local_piece(const struct cg_volume *volume, uint64_t length, uint64_t o
     uint64_t size = atomic_load_explicit(&volume->size, memory_order_relaxed);
     if (volume->local == NULL || length == 0 || offset > size || length > size - offset ||
         !vol_may_go_on(volume) ||
+        atomic_load_explicit(&volume->fence_explained, memory_order_relaxed) ||
         atomic_load_explicit(&volume->access.denied, memory_order_relaxed)) {
         return false;
     }
