@@ -88,7 +88,7 @@ enum cg_client_mode {
     CG_CLIENT_FOREIGN_LOOP = 1,
 };
 
-// Set `struct_size` and `mds`. Every other field may be zero.
+// Set `struct_size`. Every other field may be zero.
 struct cg_client_options {
     uint32_t struct_size; // sizeof(struct cg_client_options)
     enum cg_client_mode mode;
