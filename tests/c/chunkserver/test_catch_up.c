@@ -82,6 +82,7 @@ static void a_record_of_an_earlier_stop_is_not_used(uint64_t seed) {
         model_start(model, at);
         model_write(model, 2, i);
         model_drain(model);
+        model_check_equal(model);
         model_stop(model, at);
         require(model, disk->ops->rename(disk, "earlier", "changes") == 0, "it is not put back");
         model_start(model, at);
