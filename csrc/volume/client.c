@@ -9,7 +9,8 @@
 
 #include "base/log.h"
 #include "volume/abi.h"
-#include "volume/chunks/chunks.h"
+#include "volume/chunks/local/local.h"
+#include "volume/chunks/routing/routing.h"
 #include "volume/home.h"
 #include "volume/lifecycle.h"
 #include "volume/mds/local_mds.h"

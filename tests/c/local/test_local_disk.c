@@ -17,7 +17,7 @@
 
 #include "../patience.h"
 #include "base/clock.h"
-#include "volume/chunks/local_disk.h"
+#include "volume/chunks/local/local_disk.h"
 
 #define BLOCK 4096U
 

@@ -24,7 +24,7 @@
 #include "base/local_wire.h"
 #include "base/reactor.h"
 #include "chunkserver/chunks/local_share.h"
-#include "volume/chunks/local_read.h"
+#include "volume/chunks/local/local_read.h"
 
 #define BLOCK       4096U
 #define DATA_OFFSET 65536U

@@ -15,8 +15,7 @@
 
 #include "gateway/proto/chunk.pb.h"
 #include "rpc/chunk_status.h"
-#include "volume/chunks/chunks.h"
-#include "volume/chunks/clone.h"
+#include "volume/chunks/requests/requests.h"
 #include "volume/util/signature.h"
 
 static struct cg_volume volume;

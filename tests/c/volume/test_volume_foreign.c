@@ -3,7 +3,7 @@
 // A client in a loop that is not its own: opening and closing without blocking it.
 #include "base/limit.h"
 #include "foreign.h"
-#include "volume/chunks/chunks.h"
+#include "volume/chunks/requests/requests.h"
 
 // ---- Opening
 
