@@ -10,6 +10,7 @@
 #include <string.h>
 #include <time.h>
 
+#include "volume/chunks/chunks.h"
 #include "volume/chunks/requests/requests.h"
 #include "volume/lifecycle.h"
 #include "volume/loop/client.h"

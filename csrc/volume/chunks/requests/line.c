@@ -17,9 +17,7 @@ static struct vol_request *request_at(struct cg_list *node) {
 static void call(struct vol_copyset *copyset, unsigned count) {
     while (count-- > 0 && !cg_list_empty(&copyset->line)) {
         struct vol_request *request = request_at(copyset->line.next);
-        cg_list_remove(&request->node);
-        cg_timer_disarm(&request->timer);
-        request->in_line = false;
+        vol_request_end_wait(request);
         request->called = true;
         vol_request_send(request);
     }

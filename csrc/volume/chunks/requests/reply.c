@@ -54,10 +54,7 @@ static void reroute(struct vol_request *request, uint64_t delay_if_same_ns) {
         return;
     }
     request->retry_delay_ns = delay_if_same_ns;
-    request->waiting = vol_request_wait_on(request, &copyset->waiting);
-    if (request->waiting) {
-        vol_copyset_find_leader(copyset, request->sent_to);
-    }
+    vol_request_await_leader(request, request->sent_to);
 }
 
 // Handles a redirect. The new leader is the one that the reply names, or one that another request
@@ -148,7 +145,7 @@ static void on_missing_chunk(struct vol_request *request) {
         !vol_lease_holds(request->volume)) {
         // The chunk was never written, or the volume was deleted. Only a valid lease shows that the
         // volume still exists, so the request waits for its renewal.
-        request->paused = vol_request_wait_on(request, &request->volume->sending.paused);
+        vol_request_await_lease(request);
         return;
     }
     request->hole = true; // never written: zeros
@@ -182,7 +179,7 @@ static void on_success(struct vol_request *request) {
     if (vol_reads_need_lease(request->volume) && !vol_lease_holds(request->volume) &&
         !request->transfer->witness) {
         // The data may have been replaced before it was read.
-        request->paused = vol_request_wait_on(request, &request->volume->sending.paused);
+        vol_request_await_lease(request);
         return;
     }
     vol_local_answered(request);
@@ -231,7 +228,7 @@ static void on_status(struct vol_request *request, const struct vol_reply *reply
     uint32_t status = reply->status;
     if (request->parent != NULL && !vol_parents_stay(volume)) {
         // The parent may have been deleted before it was read.
-        request->paused = vol_request_wait_on(request, &volume->sending.paused);
+        vol_request_await_lease(request);
         return;
     }
     if (vol_request_is_over(request)) {
@@ -368,10 +365,11 @@ static bool is_leaders(uint32_t status) {
 
 void vol_request_on_reply(struct cg_rpc_call *call) {
     struct vol_request *request = CG_CONTAINER_OF(call, struct vol_request, call);
-    request->in_flight = false;
+    bool moving = request->state == VOL_REQUEST_MOVING;
+    request->state = VOL_REQUEST_IDLE;
     request->copyset->outstanding--;
     cg_list_remove(&request->node);
-    if (request->moving) {
+    if (moving) {
         return;
     }
     struct vol_reply reply;

@@ -34,6 +34,10 @@ static const struct cg_rpc_method scan_chunks = {CHUNK_SERVICE, "ScanChunks"};
 
 static void on_timer(struct cg_timer *timer);
 
+static bool is_waiting(const struct vol_request *request) {
+    return request->state >= VOL_REQUEST_AWAITS_LEADER;
+}
+
 bool vol_request_must_settle(const struct vol_request *request) {
     return request->doubts > 0 && vol_kind_changes(request->kind) && request->volume->native &&
            request->volume->exclusive;
@@ -43,12 +47,8 @@ void vol_request_finish(struct vol_request *request, int result) {
     struct cg_volume *volume = request->volume;
     struct vol_transfer *transfer = request->transfer;
     struct vol_segment *segment = request->segment;
-    assert(!request->in_flight);
-    if (request->waiting || request->paused || request->in_line) {
-        request->waiting = false;
-        request->paused = false;
-        request->in_line = false;
-        cg_list_remove(&request->node);
+    if (request->state != VOL_REQUEST_IDLE) {
+        vol_request_end_wait(request);
     }
     cg_timer_disarm(&request->timer);
     cg_list_remove(&request->unsettled);
@@ -163,20 +163,34 @@ static bool arm(struct vol_request *request, uint64_t at) {
     return cg_timer_arm(request->volume->reactor, &request->timer, at) == 0;
 }
 
-bool vol_request_wait(struct vol_request *request) {
+// Puts the request before `next` on a list, until it is resumed or its IO's deadline passes.
+// Returns false if the request has failed instead.
+static bool begin_wait(struct vol_request *request, enum vol_request_state state,
+                       struct cg_list *next) {
     if (!arm(request, request->transfer->deadline_ns)) {
         vol_request_finish(request, -ENOMEM);
         return false;
     }
+    cg_list_insert_before(&request->node, next);
+    request->state = (uint8_t)state;
     return true;
 }
 
-bool vol_request_wait_on(struct vol_request *request, struct cg_list *list) {
-    if (!vol_request_wait(request)) {
-        return false;
+void vol_request_end_wait(struct vol_request *request) {
+    assert(is_waiting(request));
+    cg_list_remove(&request->node);
+    cg_timer_disarm(&request->timer);
+    request->state = VOL_REQUEST_IDLE;
+}
+
+void vol_request_await_lease(struct vol_request *request) {
+    (void)begin_wait(request, VOL_REQUEST_AWAITS_LEASE, &request->volume->sending.paused);
+}
+
+void vol_request_await_leader(struct vol_request *request, const struct vol_server *suspect) {
+    if (begin_wait(request, VOL_REQUEST_AWAITS_LEADER, &request->copyset->waiting)) {
+        vol_copyset_find_leader(request->copyset, suspect);
     }
-    cg_list_push_back(list, &request->node);
-    return true;
 }
 
 bool vol_request_is_over(struct vol_request *request) {
@@ -196,17 +210,13 @@ static struct vol_request *request_at(struct cg_list *node) {
 
 void vol_line_stand(struct vol_request *request) {
     struct vol_copyset *copyset = request->copyset;
-    if (!vol_request_wait(request)) {
-        return;
-    }
     struct cg_list *behind = &copyset->line;
     while (behind->prev != &copyset->line &&
            request_at(behind->prev)->sequence > request->sequence) {
         behind = behind->prev;
     }
-    cg_list_insert_before(&request->node, behind);
-    request->in_line = true;
     request->called = false;
+    (void)begin_wait(request, VOL_REQUEST_IN_LINE, behind);
 }
 
 // True if other changes are queued, so that the request has joined the queue, or has failed.
@@ -243,7 +253,7 @@ void vol_request_send(struct vol_request *request) {
     }
     if (request->sent_to != NULL && !vol_may_go_on(volume) && !vol_request_must_settle(request) &&
         !request->transfer->witness) {
-        request->paused = vol_request_wait_on(request, &volume->sending.paused);
+        vol_request_await_lease(request);
         return;
     }
     if (join_line(request)) {
@@ -251,10 +261,7 @@ void vol_request_send(struct vol_request *request) {
     }
     struct vol_server *server = vol_copyset_leader(request->copyset);
     if (server == NULL) {
-        request->waiting = vol_request_wait_on(request, &request->copyset->waiting);
-        if (request->waiting) {
-            vol_copyset_find_leader(request->copyset, NULL);
-        }
+        vol_request_await_leader(request, NULL);
         return;
     }
     uint8_t message[VOL_MESSAGE_MAX];
@@ -272,7 +279,7 @@ void vol_request_send(struct vol_request *request) {
     request->sent_to = server;
     request->as_writer = volume->send_epoch;
     request->doubts++;
-    request->in_flight = true;
+    request->state = VOL_REQUEST_IN_FLIGHT;
     request->overdue = false;
     request->copyset->outstanding++;
     vol_server_sent(server, request);
@@ -291,7 +298,7 @@ void vol_request_retry_after(struct vol_request *request, uint64_t delay_ns) {
 
 static void on_timer(struct cg_timer *timer) {
     struct vol_request *request = CG_CONTAINER_OF(timer, struct vol_request, timer);
-    if (request->waiting || request->paused || request->in_line) {
+    if (is_waiting(request)) {
         vol_request_finish(request, -ETIMEDOUT);
     } else {
         vol_request_send(request);
@@ -300,10 +307,7 @@ static void on_timer(struct cg_timer *timer) {
 
 // Resumes a request that waited for its copyset's leader, which is now known.
 static void routed(struct vol_request *request) {
-    assert(request->waiting);
-    request->waiting = false;
-    cg_list_remove(&request->node);
-    cg_timer_disarm(&request->timer);
+    vol_request_end_wait(request);
     if (vol_copyset_leader(request->copyset) == request->sent_to && request->sent_to != NULL) {
         vol_request_retry_after(request, request->retry_delay_ns);
     } else {
@@ -313,10 +317,10 @@ static void routed(struct vol_request *request) {
 
 // Cancels the attempt in flight and sends it to the copyset's new leader.
 static void move(struct vol_request *request) {
-    assert(request->in_flight && !request->moving);
-    request->moving = true;
+    assert(request->state == VOL_REQUEST_IN_FLIGHT);
+    request->state = VOL_REQUEST_MOVING;
     cg_channel_cancel(request->sent_to->channel, &request->call);
-    request->moving = false;
+    assert(request->state == VOL_REQUEST_IDLE);
     vol_local_failed(request);
     vol_request_send(request);
 }
@@ -327,9 +331,7 @@ void vol_requests_resume(struct cg_volume *volume) {
     cg_list_splice_back(&ready, &volume->sending.paused);
     while (!cg_list_empty(&ready)) {
         struct vol_request *request = CG_CONTAINER_OF(ready.next, struct vol_request, node);
-        cg_list_remove(&request->node);
-        cg_timer_disarm(&request->timer);
-        request->paused = false;
+        vol_request_end_wait(request);
         vol_request_send(request);
     }
 }
@@ -337,7 +339,8 @@ void vol_requests_resume(struct cg_volume *volume) {
 void vol_requests_fail_waiting(struct cg_volume *volume, int error) {
     for (uint32_t i = 0; i < volume->sending.prepared; i++) {
         struct vol_request *request = &volume->sending.requests[i];
-        if ((request->waiting || request->in_line) &&
+        if ((request->state == VOL_REQUEST_AWAITS_LEADER ||
+             request->state == VOL_REQUEST_IN_LINE) &&
             (error != -EAGAIN || !vol_request_must_settle(request))) {
             vol_request_finish(request, error);
         }
@@ -357,7 +360,7 @@ void vol_requests_cancel(struct cg_volume *volume) {
     assert(vol_io_error(volume) != 0);
     for (uint32_t i = 0; i < volume->sending.prepared; i++) {
         struct vol_request *request = &volume->sending.requests[i];
-        if (request->in_flight) {
+        if (request->state == VOL_REQUEST_IN_FLIGHT) {
             cg_channel_cancel(request->sent_to->channel, &request->call);
         }
     }
@@ -374,7 +377,8 @@ void vol_requests_search_ended(struct vol_copyset *copyset, int error) {
     // and sequence whether it has been done. CurveBS does not, so there only overdue requests move.
     for (uint32_t i = 0; i < volume->sending.prepared; i++) {
         struct vol_request *request = &volume->sending.requests[i];
-        if (request->in_flight && request->copyset == copyset && request->sent_to != leader &&
+        if (request->state == VOL_REQUEST_IN_FLIGHT && request->copyset == copyset &&
+            request->sent_to != leader &&
             ((volume->native && request->sent_to->away) ||
              cg_reactor_now(volume->reactor) - request->sent_ns >= vol_doubt_ns(volume))) {
             move(request);

@@ -22,6 +22,16 @@ struct vol_scan_ask;
 typedef void vol_request_done(struct vol_transfer *transfer, const struct vol_request *request,
                               int result);
 
+enum vol_request_state {
+    VOL_REQUEST_IDLE,      // free, being handled, or pausing before a retry
+    VOL_REQUEST_IN_FLIGHT, // on its server's `outstanding`
+    VOL_REQUEST_MOVING,    // being cancelled at its server, to be sent to another
+    // In these states the request is on a list, and fails at its IO's deadline.
+    VOL_REQUEST_AWAITS_LEADER,
+    VOL_REQUEST_AWAITS_LEASE,
+    VOL_REQUEST_IN_LINE, // in its copyset's retry queue (line.c)
+};
+
 struct vol_request {
     struct cg_rpc_call call;
     struct cg_list node;      // on the free list, a waiting list, or its server's `outstanding`
@@ -51,17 +61,13 @@ struct vol_request {
     uint32_t failures; // failed attempts, for the backoff
     uint32_t doubts;   // attempts that a chunkserver may have executed, or may still execute
     uint8_t kind;      // enum vol_kind
-    bool in_flight;
-    bool overdue;               // the last attempt has been counted as a timeout
-    bool as_writer;             // the last attempt carried the writer's epoch
-    bool inherits;              // when it began, parents could have what the chunk lacks
-    bool lacks;                 // READ: the reply reports which blocks the chunk has
-    bool moving;                // being cancelled at its server, to be sent to another
-    bool waiting;               // waits for a leader
-    bool paused;                // waits for the lease
-    bool in_line;               // waits in its copyset's retry queue (line.c)
-    bool called;                // released from that queue, so it does not join it again
-    uint32_t mismatch;          // COMPARE_AND_WRITE
+    uint8_t state;     // enum vol_request_state
+    bool overdue;      // the last attempt has been counted as a timeout
+    bool as_writer;    // the last attempt carried the writer's epoch
+    bool inherits;     // when it began, parents could have what the chunk lacks
+    bool lacks;        // READ: the reply reports which blocks the chunk has
+    bool called;       // released from the retry queue, so it does not join it again
+    uint32_t mismatch; // COMPARE_AND_WRITE
     struct cg_local_door *door; // READ: the server's local-read socket, or NULL
     uint64_t generation;        // of the door's map when the request was sent
     int iovcnt;
@@ -79,12 +85,12 @@ struct vol_request {
 // Sends an attempt to the leader. The request may instead wait for the lease, the retry queue or a
 // leader, or complete inside this call.
 void vol_request_send(struct vol_request *request);
-// Arms the request's timer for its IO's deadline. The caller then puts the request on a waiting
-// list, where it fails with -ETIMEDOUT unless the timer is disarmed. Returns false if the request
-// has failed with -ENOMEM instead.
-bool vol_request_wait(struct vol_request *request);
-// As vol_request_wait, and puts the request on `list`.
-bool vol_request_wait_on(struct vol_request *request, struct cg_list *list);
+// The request waits for the lease, or for its copyset's leader, or fails with -ENOMEM. `suspect` as
+// for vol_copyset_find_leader.
+void vol_request_await_lease(struct vol_request *request);
+void vol_request_await_leader(struct vol_request *request, const struct vol_server *suspect);
+// Takes a waiting request off its list, and stops its timer.
+void vol_request_end_wait(struct vol_request *request);
 // Sends another attempt after a pause, but not later than the IO's deadline.
 void vol_request_retry_after(struct vol_request *request, uint64_t delay_ns);
 // Completes a request that is not in flight, with 0 or -errno.
