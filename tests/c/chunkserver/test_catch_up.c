@@ -104,7 +104,7 @@ static void no_chunk_is_compared_after_a_clean_stop_of_all(uint64_t seed) {
     away = model_leader(model);
     model_stop(model, away);
     model_until(model, leader_is_there, "nobody leads");
-    model_run(model, 2000);
+    model_check_equal(model);
     model_stop(model, (away + 1) % 3);
     model_stop(model, (away + 2) % 3);
     for (unsigned at = 0; at < 3; at++) {
