@@ -5,16 +5,14 @@ told."""
 import argparse
 import asyncio
 import signal
-import sys
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 from support.process import Daemon, says
-from support.tools import ROOT
+from support.tools import run
 from support.waiting import LIMIT_S, eventually
 
 from chaos.cluster import Cluster
-from chaos.secured import ADMIN
 from gateway.errors import BusyError, CopygateError, NoSpaceError, UnavailableError
 
 _READY = "has begun"
@@ -73,21 +71,22 @@ class Beside:
         self._rounds = 0
         self.daemon: Daemon | None = None
 
-    def start(self) -> None:
-        """Begins with new names."""
+    def launch(self) -> None:
+        """Begins with new names; does not wait."""
         self._rounds += 1
         name = f"{self._module}-{self._rounds}"
         log = self.cluster.folder / f"{name}.log"
-        argv = [sys.executable, "-P", "-m", f"chaos.{self._module}"]
-        argv += ["--prefix", f"{self._module[0]}{self._rounds}", "--notes", str(self.notes)]
-        argv += ["--mds", self.cluster.metadata.address]
-        argv += ["--mds-grpc", self.cluster.metadata.grpc_address]
-        argv = self.cluster.network.argv(self._host, argv)
-        env = {**self.cluster.shims.environment(self._host), "PYTHONPATH": str(ROOT / "tests")}
-        if self.cluster.identities is not None:
-            env |= self.cluster.identities.environment(ADMIN)
+        argv, env = self.cluster.program(self._host, self._module, *self._options())
         self.daemon = Daemon(name, argv, log, lambda: says(log, _READY), env)
-        self.daemon.start()
+        self.daemon.launch()
+
+    def _options(self) -> list[str]:
+        return ["--prefix", f"{self._module[0]}{self._rounds}", "--notes", str(self.notes)]
+
+    def follow_up(self, module: str) -> None:
+        """Runs another module with the same arguments. AssertionError if it fails."""
+        argv, env = self.cluster.program(self._host, module, *self._options())
+        run(*argv, env=env)
 
     def finish(self) -> None:
         """Ends it. AssertionError if it failed."""

@@ -7,7 +7,8 @@ drawn from the seed, and waits after each episode until IO goes on for every cli
 which it must within --resume seconds. Then it stops the clients, reads everything back, checks that
 the history of each block of 512 bytes is that of a register, stops the chunkservers, and compares
 their replicas byte for byte. With --snapshots these are taken meanwhile, and each has to show one
-moment of that history. With --secured the cluster uses TLS, and renews certificates in each round.
+moment of that history. Further volumes have old snapshots, which are read from every replica. With
+--secured the cluster uses TLS, and renews certificates in each round.
 
     python tests/chaos/campaign.py --rounds 20 --seed 1
 """
@@ -30,6 +31,7 @@ from support.waiting import LIMIT_S, wait_until
 
 from chaos import network as chaos_network
 from chaos import replicas as chaos_replicas
+from chaos.aging import AGED, BARE
 from chaos.beside import Beside
 from chaos.cluster import ClientProcess, Cluster, Role
 from chaos.disks import own_mounts
@@ -38,6 +40,7 @@ from chaos.history import operations
 from chaos.linear import Op, check, still_in_doubt
 from chaos.metadata import SHARING
 from chaos.network import Network
+from chaos.overrun import VOLUME as FILLER
 from chaos.schedule import Episode, Site, draw, majority_serves
 from chaos.secured import SKEW_MAX_S, Identities
 from chaos.snapshots import Snapshots
@@ -71,6 +74,8 @@ class Campaign:
         }
         self._volumes: VolumeChanges | None = None
         self._snapshots: Snapshots | None = None
+        self._aging: Beside | None = None
+        self._overruns: list[int] = []  # the state copies that followed each
         self._network = Network([*self._metadata, *self._hosts, *_APPS], folder, seed=seed)
         # With one replica a disk that fails is the end of its data.
         self._breakable = self._hosts[-1:] if options.replicas > 1 else []
@@ -95,7 +100,7 @@ class Campaign:
 
     @property
     def _beside(self) -> list[Beside]:
-        return [beside for beside in (self._volumes, self._snapshots) if beside is not None]
+        return [one for one in (self._volumes, self._snapshots, self._aging) if one is not None]
 
     @property
     def cluster(self) -> Cluster:
@@ -122,6 +127,7 @@ class Campaign:
             metadata_servers=self._metadata,
             zones=[*self._zones],
             skew_max_s=SKEW_MAX_S if options.secured else math.inf,
+            aging=options.snapshots and options.replicas > 1,
         )
         operator = _APPS[1] if len(self._metadata) > 1 else self._metadata[0]
         with self._network:
@@ -140,6 +146,10 @@ class Campaign:
             )
             if len(self._metadata) > 1:
                 self._volumes = VolumeChanges(self._cluster, "app2", "volumes")
+            volumes = {role.volume for role in self._roles()}
+            if site.aging:
+                volumes |= {AGED, BARE, FILLER}
+                self._aging = Beside(self._cluster, "app2", "aging")
             if options.snapshots:
                 self._snapshots = Snapshots(self._cluster, "app1", "snapshots")
             kinds = {disk.kind for disk in self._cluster.disks.values()}
@@ -150,11 +160,13 @@ class Campaign:
                 if self._identities is not None:
                     on_host = partial(self._network.argv, operator)
                     self._identities.start_renewing(on_host, self._cluster.metadata.grpc_address)
-                for volume in {role.volume for role in self._roles()}:
+                for volume in volumes:
                     self._cluster.create_volume(volume)
                 plan = draw(self._seed, site, options.rounds, options.episodes)
                 for number, episodes in enumerate(plan, 1):
                     self._round(number, episodes, site)
+                if self._overruns and not any(self._overruns):
+                    raise ProblemError("no overrun of the logs has led to a state copy")
                 self._cluster.stop_chunkservers()
                 if len(self._metadata) > 1:
                     records = self._cluster.metadata.check_views()
@@ -187,12 +199,12 @@ class Campaign:
         self._clients = {
             role.name: ClientProcess(role, self.cluster, self._seed) for role in self._roles()
         }
-        for client in self._clients.values():
-            client.launch()
-            assert client.daemon is not None
-            client.daemon.wait_ready()
-        for beside in self._beside:
-            beside.start()
+        for processes in (self._clients.values(), self._beside):
+            for process in processes:
+                process.launch()
+            for process in processes:
+                assert process.daemon is not None
+                process.daemon.wait_ready()
         self._wait_for_io("the beginning", LIMIT_S)
         if self._identities is not None:
             self._identities.begin_round()
@@ -232,6 +244,8 @@ class Campaign:
                 events.append((fault.begin_s + fault.seconds, order, end))
         events.sort(key=lambda event: event[:2])
         events.append((events[-1][0], len(episode), hand.finish))
+        overrun = episode[0].target if episode[0].kind == "overrun" else None
+        copies = self.cluster.state_copies(overrun) if overrun else 0
         began = time.monotonic()
         during = ""
         previous = 0.0
@@ -249,11 +263,16 @@ class Campaign:
         kinds = {fault.kind for fault in episode}
         if any(kind.endswith(("-mds", "-zone")) for kind in kinds):
             self.cluster.await_metadata(steady_s=4)  # a client that begins now needs it
+        if "sectors" in kinds:
+            self.cluster.restart_retired()
         if self.cluster.doubtful:
             self.cluster.readmit()
             kinds.add("wipe")
-        if kinds & {"move", "wipe"}:
+        if kinds & {"move", "wipe", "overrun"}:
             self.cluster.settle(idle=False)
+        if overrun:
+            self._overruns.append(self.cluster.state_copies(overrun) - copies)
+            during += f"; {self._overruns[-1]} state copies"
         if kinds & {"full", "inodes"}:
             self.cluster.await_room()  # two full disks at once refuse data
         if "rot" in kinds:
@@ -360,6 +379,11 @@ class Campaign:
         """Stops the chunkservers, compares, starts them again. No replica moves meanwhile."""
         cluster = self.cluster
         cluster.copygate("cluster", "balance", "--pause")
+        if self._aging is not None:
+            cluster.settle(idle=True)
+            began = time.monotonic()
+            self._aging.follow_up("every_replica")
+            self.say(f"  every replica has the old snapshots ({time.monotonic() - began:.1f} s)")
         expected = cluster.settle(idle=True)
         cluster.stop_chunkservers()
         folders = {host: disk.data for host, disk in cluster.disks.items()}

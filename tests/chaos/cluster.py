@@ -26,7 +26,7 @@ from chaos.disks import Disk
 from chaos.history import FAILED, READ, SEEN, WRITE, WRITTEN, Follower, Record
 from chaos.metadata import FIRST, MetadataServers
 from chaos.network import Network
-from chaos.secured import Identities
+from chaos.secured import ADMIN, Identities
 from chaos.shims import Shims
 
 _CHUNKSERVER = 6710
@@ -342,6 +342,26 @@ class Cluster:
         """The same with --json; returns the parsed answer."""
         return json.loads(self.copygate(*arguments, "--json"))
 
+    def program(self, host: str, module: str, *options: str) -> tuple[list[str], dict[str, str]]:
+        """The command and environment that run a module of this package as the administrator."""
+        argv = [sys.executable, "-P", "-m", f"chaos.{module}", *options]
+        argv += ["--mds", self.metadata.address, "--mds-grpc", self.metadata.grpc_address]
+        env = {**self.shims.environment(host), "PYTHONPATH": str(ROOT / "tests")}
+        if self.identities is not None:
+            env |= self.identities.environment(ADMIN)
+        return self.network.argv(host, argv), env
+
+    def overrun(self, host: str) -> None:
+        """Writes so much that the host's chunkserver, which is away, will need a state copy."""
+        options = ("--chunkserver", str(self.ids()[host]), "--wal-size", self._wal_size)
+        argv, env = self.program(self._operator, "overrun", *options)
+        run(*argv, env=env)
+
+    def state_copies(self, host: str) -> int:
+        """How many the host's chunkserver has received so far."""
+        log = self.chunkservers[host].log.read_text(errors="replace")
+        return log.count(": copied the state")
+
     def copysets(self) -> list[dict[str, Any]]:
         """What the MDS knows about the copysets; waits for one that leads."""
         self.await_metadata()
@@ -453,6 +473,13 @@ class Cluster:
             daemon.launch()
             self._wait_registered([daemon])
         self.doubtful.clear()
+
+    def restart_retired(self) -> None:
+        """Restarts the chunkservers that have given their disk up, as the manual advises."""
+        for daemon in self.chunkservers.values():
+            if says(daemon.log, "the disk is retired: too many blocks"):
+                daemon.kill()
+                daemon.start()
 
     def rot(self, host: str, which: float) -> None:
         """Flips a bit of a block that the host's disk holds, if it holds any."""

@@ -39,6 +39,7 @@ class Hand:
         """What to do at the fault's beginning and at its end."""
         begin, end = {
             "kill": self._kill,
+            "overrun": self._overrun,
             "kill-mds": self._kill,
             "lose-mds": self._kill,
             "wrong-mds": self._replace_mds,
@@ -83,6 +84,15 @@ class Hand:
             return daemon.kill, daemon.start
         self._starting.append(daemon)
         return daemon.kill, daemon.launch
+
+    def _overrun(self, fault: Fault) -> tuple[Action, Action]:
+        daemon = self._daemon(fault.target)
+
+        def end() -> None:
+            self._cluster.overrun(fault.target)
+            daemon.start()
+
+        return daemon.kill if fault.other == "killed" else daemon.stop, end
 
     def _kill_all(self, _: Fault) -> tuple[Action, Action]:
         return _kill_together(list(self._cluster.chunkservers.values()))

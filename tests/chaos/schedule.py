@@ -54,6 +54,7 @@ class Site:
     metadata_servers: Sequence[str] = ("mds",)  # each with a member of etcd, if there are several
     zones: Sequence[str] = ()  # of chunkservers; three have a metadata server and a member of etcd
     skew_max_s: float = math.inf  # certificates do not tolerate every wrong clock
+    aging: bool = False  # there are the volumes of aging.py
 
 
 Episode = tuple[Fault, ...]
@@ -162,6 +163,11 @@ def _copied(kind: str, states: Sequence[str], longest: float) -> _Maker:
     return make
 
 
+def _overrun(pick: random.Random, site: Site) -> Fault:
+    host, state = pick.choice(site.chunkservers), pick.choice(("killed", "stopped"))
+    return Fault("overrun", host, seconds=pick.uniform(2, 5), other=state)
+
+
 def _client(pick: random.Random, site: Site) -> Fault:
     return Fault("kill-client", pick.choice(site.clients))
 
@@ -220,10 +226,11 @@ _REPLICATED: tuple[tuple[int, _Maker], ...] = (
     (3, _copied("clone", ("running", "paused", "stopped"), 12)),
 )
 _MEMBERSHIP: tuple[tuple[int, _Maker], ...] = ((5, _moment("move")), (3, _moment("wipe")))
+_OVERRUN: tuple[int, _Maker] = (3, _overrun)
 _OVERLAP = 0.3
 # Two of these at once would be one after the other, or ask for what the first makes impossible.
 _ALONE = {
-    *("kill-zone", "isolate-zone"),
+    *("kill-zone", "isolate-zone", "overrun"),
     *("kill-all", "wipe", "lose-mds", "restore-mds", "wrong-mds", "old-copy", "clone"),
 }
 
@@ -242,6 +249,8 @@ def _menu(site: Site) -> list[tuple[int, _Maker]]:
         menu += _SHARED
     if site.zones:
         menu += _ZONES
+    if site.aging and site.long:
+        menu.append(_OVERRUN)
     if site.kinds:
         # What kind a maker makes, it shows.
         pick = random.Random(0)
@@ -259,6 +268,9 @@ def _episode(pick: random.Random, site: Site, menu: Sequence[tuple[int, _Maker]]
     if second.kind in _ALONE or (second.kind, second.target) == (first.kind, first.target):
         return (first,)
     if second.target == first.target and {first.kind, second.kind} <= _ON_PROCESS:
+        return (first,)
+    # After a snapshot, an overwrite needs space, which two full disks refuse.
+    if site.aging and {first.kind, second.kind} <= {"full", "inodes"}:
         return (first,)
     hosts = {first.target, first.other} & {second.target, second.other} - {""}
     if hosts and "transfer" in {first.kind, second.kind}:  # who is out of reach cannot lead
@@ -292,7 +304,7 @@ _HARMLESS = {
 
 def draw(seed: int, site: Site, rounds: int, episodes: int) -> list[list[Episode]]:
     """The schedule: for each round its episodes. Every kind comes once before any comes twice.
-    If there are zones, one is away in each round."""
+    If there are zones, one is away in each round. If overruns happen, each round has one."""
     pick = random.Random(f"schedule/{seed}")
     menu = _menu(site)
     unseen: list[tuple[int, _Maker]] = []
@@ -307,6 +319,12 @@ def draw(seed: int, site: Site, rounds: int, episodes: int) -> list[list[Episode
                 chosen.append((unseen.pop()[1](pick, site),))
             else:
                 chosen.append(_episode(pick, site, menu))
+        if (
+            _OVERRUN in menu
+            and chosen
+            and all(first.kind != "overrun" for first, *_ in chosen[:-1])
+        ):
+            chosen[0] = (_overrun(pick, site),)
         if zones and chosen and not any(first.target in site.zones for first, *_ in chosen):
             chosen[-1] = (pick.choice(zones)(pick, site),)
         plan.append(chosen)
@@ -314,7 +332,10 @@ def draw(seed: int, site: Site, rounds: int, episodes: int) -> list[list[Episode
 
 
 # One replica of each copyset at most is out of reach.
-_AWAY = {"kill", "stop", "isolate", "eio", "hang", "old-copy", "clone", "kill-zone", "isolate-zone"}
+_AWAY = {
+    *("kill", "stop", "isolate", "eio", "hang", "old-copy", "clone", "overrun"),
+    *("kill-zone", "isolate-zone"),
+}
 
 
 def majority_serves(episode: Episode, site: Site) -> bool:
@@ -327,7 +348,8 @@ def majority_serves(episode: Episode, site: Site) -> bool:
         harmless = harmless | {"kill-mds", "stop-mds", "isolate-mds"}
     out = set()
     for fault in episode:
-        if fault.kind in _AWAY:
+        # The aging volumes have so many blocks that unreadable sectors can retire the disk.
+        if fault.kind in _AWAY or (site.aging and fault.kind == "sectors"):
             out.add(fault.target)
         elif fault.kind not in harmless:
             return False

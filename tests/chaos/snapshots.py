@@ -48,6 +48,22 @@ def _read(client: Client, path: str) -> list[int]:
     return values
 
 
+async def await_final(metadata: MdsClient, volume: str, name: str) -> None:
+    """Waits until a snapshot does not change any more."""
+
+    async def final() -> bool:
+        try:
+            listed = await metadata.list_snapshots(volume)
+        except UnavailableError:
+            return False
+        found = [s for s in listed if s.name == name and not s.is_being_deleted]
+        if not found:
+            raise NotFoundError(f"{volume}@{name} is gone")
+        return not found[0].is_pending
+
+    await eventually(final, f"{volume}@{name} to be final", interval=0.1)
+
+
 class Photographer:
     """Does it, through both of the metadata server's doors."""
 
@@ -67,25 +83,10 @@ class Photographer:
         asked = time.monotonic_ns()
         await until_known(lambda: self._metadata.create_snapshots(paths), ExistsError)
         for volume in volumes:
-            await self._settled(volume, name)
+            await await_final(self._metadata, volume, name)
         moment = Moment(name, asked, time.monotonic_ns(), await self._look(paths))
         self._kept.append(moment)
         return moment
-
-    async def _settled(self, volume: str, name: str) -> None:
-        """Until it does not change any more."""
-
-        async def final() -> bool:
-            try:
-                listed = await self._metadata.list_snapshots(volume)
-            except UnavailableError:
-                return False
-            found = [s for s in listed if s.name == name and not s.is_being_deleted]
-            if not found:
-                raise NotFoundError(f"{volume}@{name} is gone")
-            return not found[0].is_pending
-
-        await eventually(final, f"{volume}@{name} to be final", interval=0.1)
 
     async def _look(self, paths: Sequence[str]) -> dict[str, list[int]]:
         return {

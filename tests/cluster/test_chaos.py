@@ -56,6 +56,7 @@ def test_secured_cluster_survives_faults_while_certificates_are_renewed(data_fol
         data_folder, "--secured", "--snapshots", "--rounds", "1", "--episodes", "10", "--seed", "34"
     )
     assert "replicas agree" in printed
+    assert "every replica has the old snapshots" in printed
     assert " certificates were renewed under load" in printed
 
 
