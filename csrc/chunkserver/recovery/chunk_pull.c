@@ -14,6 +14,7 @@
 
 #include "base/log.h"
 #include "chunkserver/log/defect.h"
+#include "chunkserver/peers/peers.h"
 #include "chunkserver/recovery/state.h"
 
 // The versions of a block may take as much of an answer as its data.
@@ -135,6 +136,51 @@ static void finish(struct cg_chunk_pull *pull) {
     }
 }
 
+static uint32_t source_incarnation(const struct cg_chunk_pull *pull) {
+    const struct cg_peers *peers = pull->recovery->options.peers;
+    return peers != NULL ? cg_peers_incarnation(peers, (uint32_t)pull->source) : 0;
+}
+
+static void source_checked(struct cg_replica_call *call) {
+    struct cg_chunk_pull *pull = CG_CONTAINER_OF(call, struct cg_chunk_pull, call);
+    if (call->status != 0) {
+        cg_pull_fail(pull, call->status);
+    } else if (call->reply.status != CG_REPLY(OK)) {
+        cg_pull_fail(pull, call->reply.status == CG_REPLY(NO_CHUNK) ? -ENOENT : -EAGAIN);
+    } else if (source_incarnation(pull) != pull->incarnation) {
+        cg_pull_fail(pull, -EAGAIN);
+    } else if (call->reply.born_count == 1 && call->reply.born[0] / 2 != pull->versions.born) {
+        cg_born_decode(call->reply.born[0], &pull->info);
+        bool can_update = pull->old != NULL && pull->info.born > pull->versions.born;
+        cg_pull_fail(pull, can_update ? -ERESTART : -EUCLEAN);
+    }
+    cg_pull_punch(pull, finish);
+}
+
+// Blocks and their versions come in separate answers. These do not fit together if the source has
+// restarted meanwhile, because it goes back to its checkpoint. Nor do they if the deletion of the
+// volume's last snapshot has given the versions new numbers, which raises `born`.
+static void check_source(struct cg_chunk_pull *pull) {
+    if (pull->stopping || !pull->versioned || CG_DEFECT(NEW_NUMBERS_IGNORED)) {
+        cg_pull_punch(pull, finish);
+        return;
+    }
+    pull->call.request = (copygate_CopyRequest){
+        .has_copying = pull->copying != 0,
+        .copying = pull->copying,
+        .has_chunk_id = true,
+        .chunk_id = pull->info.id,
+        .has_index = true,
+        .index = pull->min_index,
+        .has_urgency = true,
+        .urgency = pull->urgency,
+    };
+    pull->call.iov[0] = (struct iovec){pull->record, sizeof(pull->record)};
+    pull->call.iovcnt = 1;
+    pull->call.done = source_checked;
+    cg_replica_ask(pull->recovery, pull->copyset, pull->source, CG_REPLICA_BLOCKS, &pull->call);
+}
+
 // ---- Windows
 
 // The next blocks to ask for begin at the result, and end at `pull->next`. None: both are equal.
@@ -170,7 +216,7 @@ static void advance(struct cg_chunk_pull *pull) {
         cg_pull_piece_start(piece, first, pull->next);
     }
     if (pull->busy == 0) {
-        cg_pull_punch(pull, finish);
+        check_source(pull);
     }
 }
 
@@ -235,6 +281,8 @@ void cg_chunk_pull_start(struct cg_chunk_pull *pull) {
     pull->damaged = 0;
     pull->received = 0;
     pull->freed_count = 0;
+    pull->versioned = false;
+    pull->incarnation = source_incarnation(pull);
     memset(pull->bad, 0, sizeof(pull->bad));
     if (pull->old == NULL) {
         cg_versions_free(&pull->versions);
@@ -252,6 +300,7 @@ void cg_chunk_pull_cancel(struct cg_chunk_pull *pull) {
         return;
     }
     cg_pull_fail(pull, -ECANCELED);
+    cg_replica_cancel(&pull->call);
     for (unsigned i = 0; i < CG_PULL_PIECES; i++) {
         cg_pull_piece_cancel(&pull->piece[i]);
     }

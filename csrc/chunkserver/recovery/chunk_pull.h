@@ -76,8 +76,12 @@ struct cg_chunk_pull {
     int status;
     uint32_t next;
     unsigned busy;
-    uint32_t received; // blocks
-    uint32_t damaged;  // blocks that the source's copy has damaged, too
+    uint32_t received;    // blocks
+    uint32_t damaged;     // blocks that the source's copy has damaged, too
+    bool versioned;       // blocks were copied with their versions
+    uint32_t incarnation; // of the source, when the pull began
+    struct cg_replica_call call;
+    uint8_t record[CG_CHUNK_INFO_SIZE];
     struct cg_versions versions;
     uint32_t *freed; // cells that are to become holes
     uint32_t freed_count, freed_capacity;

@@ -291,17 +291,6 @@ static int take_blocks(struct cg_pull_piece *piece, bool damaged) {
     return result == -E2BIG ? -EUCLEAN : result;
 }
 
-// The deletion of a volume's last snapshot gives the versions new numbers. Answers from before and
-// after it do not fit together.
-static int check_born(struct cg_chunk_pull *pull, const copygate_CopyReply *reply) {
-    if (!reply->has_chunk_born || reply->chunk_born == pull->versions.born ||
-        CG_DEFECT(NEW_NUMBERS_IGNORED)) {
-        return 0;
-    }
-    pull->info.born = reply->chunk_born;
-    return pull->old != NULL && reply->chunk_born > pull->versions.born ? -ERESTART : -EUCLEAN;
-}
-
 static void piece_answered(struct cg_replica_call *call) {
     struct cg_pull_piece *piece = CG_CONTAINER_OF(call, struct cg_pull_piece, call);
     struct cg_chunk_pull *pull = piece->pull;
@@ -311,7 +300,6 @@ static void piece_answered(struct cg_replica_call *call) {
         cg_recovery_charge(pull->recovery, cg_pace_rest(call->received), pull->urgency);
         switch (call->reply.status) {
         case CG_REPLY(OK):
-            status = check_born(pull, &call->reply);
             break;
         case CG_REPLY(DAMAGED):
             damaged = true;
@@ -340,6 +328,7 @@ static void piece_answered(struct cg_replica_call *call) {
         status = take_blocks(piece, damaged);
     }
     piece->versioned = piece->versioned || (status == 0 && call->reply.versioned);
+    pull->versioned = pull->versioned || piece->versioned;
     if (status != 0 || pull->stopping) {
         cg_pull_fail(pull, status);
         piece_over(piece);

@@ -105,8 +105,7 @@ static void answer_versions(struct cg_server_request *request, const struct cg_c
         return;
     }
     cg_versions_encode_part(&chunk->versions, blocks->first, blocks->count, parcel->bytes);
-    copygate_CopyReply reply = {
-        .status = CG_REPLY(OK), .has_chunk_born = true, .chunk_born = chunk->versions.born};
+    copygate_CopyReply reply = {.status = CG_REPLY(OK)};
     struct iovec iov = {parcel->bytes, length};
     cg_serve_answer_bytes(request, &reply, &iov, length > 0, parcel);
 }
@@ -167,8 +166,6 @@ static void answer_blocks(struct cg_server_request *request, const struct cg_chu
         .torn = !cg_copyset_recovered(chunk->copyset),
         .has_versioned = chunk->versions.used > 0,
         .versioned = chunk->versions.used > 0,
-        .has_chunk_born = true,
-        .chunk_born = chunk->versions.born,
     };
     if (records > 0 && blocks->since != 0 &&
         cg_changes_of_chunk(&chunk->copyset->changes, chunk->id, blocks->since, blocks->first,
@@ -295,6 +292,10 @@ void cg_serve_blocks(struct cg_recovery *recovery, struct cg_copyset *copyset,
     if (send != NULL) {
         send->heard_ns = cg_reactor_now(recovery->store->reactor);
         send->reached = asked->chunk_id > send->reached ? asked->chunk_id : send->reached;
+    } else if (asked->has_copying) {
+        // This store may have been opened again since, and have applied less than it had then.
+        cg_replica_answer(request, CG_REPLY(UNKNOWN));
+        return;
     }
     if (cg_copyset_incomplete(copyset) || cg_copyset_applied(copyset) < asked->index ||
         recovery->serving_count >= WAITING_MAX) {
@@ -309,7 +310,7 @@ void cg_serve_blocks(struct cg_recovery *recovery, struct cg_copyset *copyset,
         .count = asked->count,
         .snapshot = asked->snapshot,
         .wanted = asked->has_wanted ? asked->wanted : UINT64_MAX,
-        .since = send != NULL ? asked->since : 0,
+        .since = asked->since,
         .member = asked->from,
         .versions = asked->versions,
         .with_versions = asked->with_versions,

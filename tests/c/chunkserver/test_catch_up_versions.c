@@ -107,13 +107,13 @@ static uint64_t miss(struct replicamodel *model) {
             model_stop(model, (away + i) % 3);
             model_start(model, (away + i) % 3);
         }
+        model_check_equal(model);
     }
     return versions_after(model, stamp);
 }
 
 static void catch_up_alone(struct replicamodel *model) {
-    uint64_t lacking = miss(model);
-    require_copied(model, blocks_to_catch_up(model), 0, lacking, "without load");
+    catch_up_with(model, miss(model), "without load");
     check_same_versions(model);
     check_freed_cells_are_holes(model);
 }
@@ -182,6 +182,61 @@ static void only_lacking_versions_are_copied(uint64_t seed) {
     model_destroy(model);
 }
 
+// ---- A source that goes back in time
+
+static struct cg_snapshot_receive *receive_of(struct replicamodel *model) {
+    return cg_snapshot_receive_of(model->member[away].recovery,
+                                  model_copyset(&model->member[away]));
+}
+
+static bool is_walking(struct replicamodel *model) {
+    return receive_of(model) != NULL && receive_of(model)->stage == CG_SNAPSHOT_WALKING;
+}
+
+static bool waits_to_ask_for_versions(struct replicamodel *model) {
+    for (unsigned i = 0; i < CG_CHUNK_JOBS; i++) {
+        const struct cg_chunk_pull *pull = &receive_of(model)->job[i].pull;
+        if (pull->active && pull->info.id == CHUNKS - 1 && pull->piece[0].versions &&
+            cg_timer_armed(&pull->piece[0].timer)) {
+            return true;
+        }
+    }
+    return false;
+}
+
+// The leader sends blocks that were written after a snapshot, and crashes. Until it has applied
+// those writes again, its versions say that the snapshot shows these blocks.
+static void a_restarted_source_does_not_continue_a_chunk(uint64_t seed) {
+    struct replicamodel *model = create(seed);
+    model->with_snapshots = false;
+    model->options.checkpoint_interval_ns = 300 * CG_NS_PER_S;
+    model->rate = 1U << 20;
+    fill_chunks(model);
+    away = follower(model);
+    model_crash(model, away, SIMDISK_DROP_ALL);
+    recycle_logs(model);
+    model_wipe(model, away);
+    model_until(model, is_added, "the learner is not added");
+    model_until(model, is_walking, "copying does not begin");
+    model_until(model, nothing_dirty, "checkpoints do not end");
+    unsigned leader = model_leader(model), other = 3 - away - leader;
+    cg_store_checkpoint(model->member[leader].store);
+    model_run(model, 2000);
+    model_snapshot(model);
+    model_overwrite(model, CHUNKS - 1, CHUNK_BLOCKS / 2);
+    model_drain(model);
+    model_until(model, waits_to_ask_for_versions, "the last chunk is not copied");
+    model_isolate(model, other, true);
+    model_crash(model, leader, SIMDISK_DROP_ALL);
+    model_start(model, leader);
+    for (uint64_t until = model->now + 5 * CG_NS_PER_S; model->now < until;) {
+        model_turn(model);
+    }
+    model_isolate(model, other, false);
+    model_check_equal(model);
+    model_destroy(model);
+}
+
 // ---- Deleting a snapshot
 
 static void a_deletion_that_frees_nothing_is_not_logged(uint64_t seed) {
@@ -204,6 +259,7 @@ static void a_deletion_that_frees_nothing_is_not_logged(uint64_t seed) {
 static void run_seed(uint64_t seed) {
     if (seed % 100 == 1) {
         a_deletion_that_frees_nothing_is_not_logged(seed);
+        a_restarted_source_does_not_continue_a_chunk(seed);
     }
     only_lacking_versions_are_copied(seed);
 }
