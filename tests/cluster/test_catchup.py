@@ -2,10 +2,12 @@
 """Replicas copy what the others' logs do not have any more, and repair each other's damage, while a
 verified load goes on. Afterwards they are the same, byte for byte."""
 
+import contextlib
+import ctypes
 import os
 import re
 import shutil
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -27,6 +29,7 @@ pytestmark = pytest.mark.timeout(240)
 SIZE = 1 << 30
 MIB = 1 << 20
 CHUNK = 16 * MIB
+IN_OPEN = 0x20
 DATA_OFFSET = 65536  # of block 0 in a chunk file
 WRITTEN = 64 * MIB
 FIGURES = r"\d replicas?, [\d.]+ MiB left, [\d.]+ [KMiB]+/s, about \d+ (s|min)"
@@ -128,7 +131,7 @@ def test_a_replica_that_was_away_copies_only_the_changed_blocks(
     for offset in chunks:
         handle.pwrite(os.urandom(8 * MIB), offset)
     stack.copygate("snapshot", "create", "disk@before")
-    wait_until(lambda: _settled(stack), "settling", interval=0.2)
+    _await_equal_logs(stack)
     away = stack.chunkservers[2]
     assert away.stop() == 0
     for offset in chunks:
@@ -139,10 +142,78 @@ def test_a_replica_that_was_away_copies_only_the_changed_blocks(
     away.start()
     wait_until(lambda: _settled(stack), "catching up", interval=0.2)
     close(handle)
-    # Each changed block has a version for the snapshot too, and a trimmed one only that.
-    assert 0 < stack.chunkserver_metric("copied_bytes_total", 2) <= len(chunks) * 20 * 4096
+    # It has the snapshot's versions already, also those of the trimmed blocks.
+    assert 0 < stack.chunkserver_metric("copied_bytes_total", 2) <= len(chunks) * 9 * 4096
     assert "bad block" not in stack.logs()
     _compare(stack)
+
+
+@pytest.fixture
+def idle(stack_factory: Callable[..., Stack]) -> Stack:
+    """A volume with 1 MiB in each of eight chunks, which no scrub reads."""
+    options = ("--wal-size", "16M", "--scrub-rate", "0")
+    stack = stack_factory(replicas=3, chunkserver_options=options, mds_options=("--copysets", "4"))
+    stack.create_volume("disk", str(SIZE))
+    with Client(stack.mds_address) as client, client.open_volume("disk") as volume:
+        for offset in range(0, 8 * CHUNK, CHUNK):
+            volume.pwrite(os.urandom(MIB), offset)
+    _await_equal_logs(stack)
+    return stack
+
+
+def _await_equal_logs(stack: Stack) -> None:
+    """Asks the chunkservers, because the MDS's reports may be older than a write or a restart."""
+
+    def equal(copyset: str) -> bool:
+        label = '{{pool="{}",copyset="{}"}}'.format(*copyset.split("-"))
+        names = (f"copyset_last_index{label}", f"copyset_applied_index{label}")
+        servers = range(len(stack.chunkservers))
+        return any(stack.chunkserver_metric(f"copyset_serves{label}", i) for i in servers) and (
+            len({stack.chunkserver_metric(name, i) for name in names for i in servers}) == 1
+        )
+
+    copysets = [found["copyset"] for found in stack.copysets()]
+    wait_until(lambda: all(map(equal, copysets)), "replicas that have applied everything")
+
+
+def test_replica_copies_only_the_changed_blocks_after_the_others_restarted(idle: Stack) -> None:
+    *others, away = idle.chunkservers
+    assert away.stop() == 0
+    chunks = range(0, 8 * CHUNK, CHUNK)
+    with Client(idle.mds_address) as client, client.open_volume("disk") as volume:
+        for number in range(1024):  # twice the log
+            volume.pwrite(os.urandom(32 << 10), chunks[number % len(chunks)])
+    for daemon in others:
+        assert daemon.stop() == 0
+    for daemon in idle.chunkservers:
+        daemon.start()
+    _await_equal_logs(idle)
+    assert 0 < idle.chunkserver_metric("copied_bytes_total", 2) <= len(chunks) * (32 << 10)
+    _compare(idle)
+
+
+@contextlib.contextmanager
+def _unopened(paths: list[Path]) -> Iterator[None]:
+    """Fails if any process opens one of the files."""
+    libc = ctypes.CDLL(None)
+    with os.fdopen(libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC), "rb", buffering=0) as events:
+        for path in paths:
+            assert libc.inotify_add_watch(events.fileno(), bytes(path), IN_OPEN) > 0
+        yield
+        assert events.read(4096) is None, "a chunk file was opened"
+
+
+def test_no_replica_compares_chunks_after_a_clean_restart_of_an_idle_cluster(idle: Stack) -> None:
+    """The first to stop and last to start lacks the entries of the others' elections."""
+    for daemon in (*idle.chunkservers, idle.mds):
+        assert daemon.stop() == 0
+    chunks = [path for folder in idle.data_folders for path in _chunks(folder)]
+    assert len(chunks) == 3 * 8
+    with _unopened(chunks):
+        for daemon in (idle.mds, *reversed(idle.chunkservers)):
+            daemon.start()
+        _await_equal_logs(idle)
+    assert [idle.chunkserver_metric("copied_bytes_total", i) for i in range(3)] == [0, 0, 0]
 
 
 def _flip(path: Path, offset: int) -> None:
