@@ -188,13 +188,8 @@ def _write_each_chunk(stack: Stack) -> None:
 
 
 def _checkpoint(stack: Stack) -> None:
-    """Chunkservers defer the writing of chunk metadata until a checkpoint, as at a clean stop."""
-    settle(stack.folder)
-    for daemon in stack.chunkservers:
-        daemon.stop()
-    for daemon in stack.chunkservers:
-        daemon.start()
-    wait_until(lambda: stack.copygate("status", "--check", status=None).returncode == 0, limits=5)
+    """Waits for deferred writes: chunk metadata, and the repacking that follows a checkpoint."""
+    stack.copygate("scrub", "--wait", timeout=_LIMIT_S)  # it begins with a checkpoint
     settle(stack.folder)
 
 
