@@ -26,6 +26,11 @@ static enum gate gate_of(const struct cg_copyset *copyset) {
 }
 
 cg_status cg_leader_status(const struct cg_copyset *copyset, cg_status status) {
+    // A retired disk repairs nothing any more, but the next leader has the block.
+    if (status == CG_STATUS(CRC_FAIL) && copyset->store->disk_error != 0 &&
+        cg_copyset_has_others(copyset)) {
+        return CG_STATUS(REDIRECTED);
+    }
     bool repeats = status == CG_STATUS(DISK_FAIL) &&
                    (cg_copyset_has_others(copyset) || cg_store_suspended(copyset->store));
     return repeats ? CG_STATUS(REDIRECTED) : status;

@@ -655,6 +655,29 @@ static void a_disk_that_loses_too_much_is_retired(uint64_t seed) {
     model_destroy(model);
 }
 
+// The read that meets one unreadable block too many is redirected, as all later ones are.
+static void the_read_that_retires_a_disk_gets_good_data(uint64_t seed) {
+    struct replicamodel *model = &shared;
+    model_create(model, seed);
+    model_found(model);
+    for (unsigned block = 0; block < CG_BAD_READS_MAX; block++) {
+        model_write(model, block % CHUNKS, block);
+    }
+    model_drain(model);
+    model_check_equal(model);
+    model_until(model, nothing_dirty, "checkpoints do not end");
+    const struct member *leader = &model->member[model_leader(model)];
+    for (unsigned block = 0; block < CG_BAD_READS_MAX; block++) {
+        char path[CG_CHUNK_PATH_MAX];
+        cg_chunk_path(model_copyset(leader), block % CHUNKS, path);
+        uint64_t offset = CG_CHUNK_DATA_OFFSET + (uint64_t)block * CG_BLOCK_SIZE;
+        require(model, simdisk_lose(leader->sim, path, offset, 0) == 0, "nothing to lose");
+        model_read(model, block % CHUNKS, block);
+    }
+    require(model, cg_store_disk_error(leader->store) != 0, "the disk is not retired");
+    model_destroy(model);
+}
+
 // Reads and unaligned writes at the leader, before any scrub.
 static void a_read_of_a_bad_block_gets_good_data(uint64_t seed) {
     struct replicamodel *model = &shared;
@@ -1162,6 +1185,8 @@ int main(int argc, char **argv) {
         {"damage of a snapshot is found and repaired", damage_of_a_snapshot_is_found_and_repaired,
          2},
         {"a disk that loses too much is retired", a_disk_that_loses_too_much_is_retired, 10},
+        {"the read that retires a disk gets good data", the_read_that_retires_a_disk_gets_good_data,
+         10},
         {"a read of a bad block gets good data", a_read_of_a_bad_block_gets_good_data, 2},
         {"what the log loses of the backlog is repaired",
          what_the_log_loses_of_the_backlog_is_repaired, 1},
