@@ -58,6 +58,7 @@ static void check_same_versions(struct replicamodel *model) {
     }
 }
 
+// Except in region 0, where repacking vacates a cell one step before it uses that cell again.
 static void check_freed_cells_are_holes(struct replicamodel *model) {
     static const uint8_t zeros[CG_BLOCK_SIZE];
     for (unsigned id = 0; id < CHUNKS; id++) {
@@ -66,8 +67,8 @@ static void check_freed_cells_are_holes(struct replicamodel *model) {
         uint64_t length = 0, first, end;
         cg_chunk_path(model_copyset(&model->member[away]), id, path);
         const uint8_t *bytes = simdisk_bytes(model->member[away].sim, path, &length);
-        for (uint32_t cell = 0; chunk != NULL && !chunk->repacking && cell < 32 * CHUNK_BLOCKS;
-             cell++) {
+        for (uint32_t cell = CHUNK_BLOCKS;
+             chunk != NULL && !chunk->repacking && cell < 32 * CHUNK_BLOCKS; cell++) {
             uint8_t region = (uint8_t)(cell / CHUNK_BLOCKS);
             uint64_t offset = cg_region_offset(CHUNK_SIZE, region, cell % CHUNK_BLOCKS);
             require(model,
