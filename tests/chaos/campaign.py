@@ -246,6 +246,10 @@ class Campaign:
         events.append((events[-1][0], len(episode), hand.finish))
         overrun = episode[0].target if episode[0].kind == "overrun" else None
         copies = self.cluster.state_copies(overrun) if overrun else 0
+        # After a snapshot, an overwrite needs space, which two full disks refuse.
+        full = {fault.target for fault in episode if fault.kind in {"full", "inodes"}}
+        for client in self._clients.values():
+            client.may_lack_space = self._options.snapshots and len(full) > 1
         began = time.monotonic()
         during = ""
         previous = 0.0
@@ -273,8 +277,11 @@ class Campaign:
         if overrun:
             self._overruns.append(self.cluster.state_copies(overrun) - copies)
             during += f"; {self._overruns[-1]} state copies"
-        if kinds & {"full", "inodes"}:
+        if full:
             self.cluster.await_room()  # two full disks at once refuse data
+            for client in self._clients.values():
+                client.mark()
+            self._wait_for_io(text, self._options.resume)  # which reads the last refusals
         if "rot" in kinds:
             self.cluster.scrub()
         self.say(f"  {text}: IO goes on after {took:.2f} s{during}")

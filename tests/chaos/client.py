@@ -8,6 +8,7 @@ SIGTERM. With --once it reads every cell once and ends. Exit status 3: the volum
 """
 
 import argparse
+import errno
 import itertools
 import random
 import signal
@@ -69,7 +70,8 @@ class Load:
         try:
             action(thread, cell, count)
         except errors.CopygateError as error:
-            self.notes.note(FAILED, thread, cell, count)
+            number = errno.ENOSPC if isinstance(error, errors.NoSpaceError) else 0
+            self.notes.note(FAILED, thread, cell, count, number)
             print(f"thread {thread}, cells {cell}+{count}: {error}", file=sys.stderr, flush=True)
             if isinstance(error, errors.FencedError):
                 self.fenced = True

@@ -2,6 +2,7 @@
 """An MDS, chunkservers and clients, each on a host of its own, and what can be done to them."""
 
 import contextlib
+import errno
 import itertools
 import json
 import shutil
@@ -75,6 +76,7 @@ class ClientProcess:
         self._follower: Follower | None = None
         self._begun: dict[int, Record] = {}
         self.failures = 0
+        self.may_lack_space = False
         self.longest_s = 0.0
         self._mark = 0
         self._threads: dict[int, int] = {}
@@ -161,7 +163,7 @@ class ClientProcess:
             del self._begun[record.thread]
         self.longest_s = max(self.longest_s, (record.time - begin.time) / 1e9)
         if record.event == FAILED:
-            self.failures += 1
+            self.failures += not (self.may_lack_space and record.value == errno.ENOSPC)
         elif begin.time >= self._mark:
             self._threads.setdefault(record.thread, record.time)
             self._regions.setdefault(self._layout.region_of(record.cell), record.time)

@@ -269,9 +269,6 @@ def _episode(pick: random.Random, site: Site, menu: Sequence[tuple[int, _Maker]]
         return (first,)
     if second.target == first.target and {first.kind, second.kind} <= _ON_PROCESS:
         return (first,)
-    # After a snapshot, an overwrite needs space, which two full disks refuse.
-    if site.aging and {first.kind, second.kind} <= {"full", "inodes"}:
-        return (first,)
     hosts = {first.target, first.other} & {second.target, second.other} - {""}
     if hosts and "transfer" in {first.kind, second.kind}:  # who is out of reach cannot lead
         return (first,)

@@ -67,11 +67,6 @@ def test_each_round_with_aging_volumes_overruns_the_logs() -> None:
         assert kinds & {"kill-zone", "isolate-zone"}
 
 
-def test_only_one_disk_is_full_beside_snapshots() -> None:
-    site = dataclasses.replace(SITE, aging=True, kinds=frozenset({"full", "inodes"}))
-    assert all(len(episode) == 1 for episodes in draw(1, site, 20, 6) for episode in episodes)
-
-
 def test_a_majority_serves_while_one_is_away() -> None:
     """With one of three out of reach IO has to go on; with two, or lossy links, it may wait."""
     kill, stop = Fault("kill", "cs1", seconds=4), Fault("stop", "cs2", seconds=4)
