@@ -25,6 +25,8 @@ class Group:
     last_index: int = 10
     leader: int = 0  # member id; 0: none
     behind: dict[int, int] = field(default_factory=dict)
+    sent_bytes: dict[int, int] = field(default_factory=dict)
+    """By member: how far its state copy is."""
     refuses: bool = False
     silent: set[int] = field(default_factory=set)
 
@@ -143,7 +145,11 @@ class Chunkserver:
                 if other != member:
                     match = group.last_index - group.behind.get(other, 0)
                     report.progress.add(
-                        member_id=other, match_index=match, heard_ms_ago=5, copying=False
+                        member_id=other,
+                        match_index=match,
+                        heard_ms_ago=5,
+                        copying=False,
+                        sent_bytes=group.sent_bytes.get(other),
                     )
         return report
 

@@ -373,8 +373,10 @@ class Scheduler:
                 key = copysets.key(*place)
                 if key in self.table.pending.changes or self.transfers.is_chosen(place, now_ms):
                     continue
-                successors = changes.successors(self.liveness.led[place])
-                members = {copysets.chunkserver_of(m): m for m in successors}
+                report = self.liveness.led[place]
+                if any(member.sent_bytes for member in report.progress):
+                    continue  # the state copy would have to begin again
+                members = {copysets.chunkserver_of(m): m for m in changes.successors(report)}
                 leaders[key], able[key], ids[key] = source, members.keys(), (place, members)
         found = {}
         for transfer in balance_leaders(leaders, able, above, limit=limit):

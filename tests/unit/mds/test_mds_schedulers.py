@@ -142,6 +142,24 @@ async def test_leaders_are_spread(four, monkeypatch):
     await eventually(is_even_after_a_round, "each leads as many")
 
 
+async def test_a_leader_stays_while_a_member_copies_its_state(four, monkeypatch):
+    scheduler = four.mds.server.term.service.scheduler
+    monkeypatch.setattr(Scheduler, "round", lambda _: asyncio.sleep(0))
+    for group in four.groups.values():
+        group.leader, _, last = sorted(group.voters, key=lambda m: m & 0xFFFFFFFF)
+        group.term += 1
+        group.sent_bytes[last] = 1 << 20
+    for seconds in (REPORTED_S, REPORTED_S - 5, 5):
+        four.mds.clock.move(seconds)
+        await four.beat(2)
+    assert await scheduler.spread_leaders(4) == 0
+
+    for group in four.groups.values():
+        group.sent_bytes.clear()
+    await four.beat(2)
+    assert await scheduler.spread_leaders(4) > 0
+
+
 def change(**fields):
     return st.ChangeRecord(logical_pool_id=1, copyset_id=1, add=9, remove=1, asked_us=1, **fields)
 
