@@ -102,9 +102,11 @@ def test_each_key_is_an_option_and_each_option_a_key(table: str) -> None:
         and parameter.name not in shared
         and not parameter.hidden
     }
-    for_one_start = {"fs": {"replace", "restore", "accept_old_copy"}, "report": {"test"}}.get(
-        table, set()
-    )
+    for_one_start = {
+        "fs": {"replace", "restore", "accept_old_copy"},
+        "replicate": {"once"},
+        "report": {"test"},
+    }.get(table, set())
     assert set(config.SCHEMA[table]) == options - for_one_start
 
 
