@@ -295,6 +295,7 @@ static void probe_does_not_overrule_a_later_client_that_writes_meanwhile(void **
         set_hook(bench, renumbered ? write_during_probe : claim_and_write_during_probe);
         assert_int_equal(cg_trim(bench->volume, 4096, 0), -ESTALE);
         assert_int_equal(bench->fake.raises, 0);
+        set_hook(bench, NULL); // it uses the volume, and the last probe may still be on its way
         bench_end(bench);
     }
 }
