@@ -1,8 +1,10 @@
 // SPDX-License-Identifier: GPL-2.0-only
 #include "frontends/tgt/iscsi/flow.h"
 
+#include <assert.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/list.h"
 #include "frontends/tgt/scsi/cdb.h"
@@ -13,6 +15,7 @@
 #define COMMAND     (4U << 10)   // bytes that tgtd has for a write without data
 
 #define TEXTS_MAX 4U // unanswered text requests; RFC 7143 allows one
+#define NO_TAG    0xffffffffU
 
 enum {
     NOP_OUT = 0x00,
@@ -22,6 +25,7 @@ enum {
     NOP_IN = 0x20,
     SCSI_ANSWER = 0x21,
     TASK_MANAGEMENT_ANSWER = 0x22,
+    DATA_IN = 0x25,
     R2T = 0x31,
     OPCODE = 0x3f,
     IMMEDIATE = 0x40, // with the opcode: not counted in the window
@@ -51,6 +55,8 @@ struct flow {
     uint8_t header[FLOW_HEADER]; // of the PDU that arrives
     size_t got;
     size_t body; // bytes that follow it
+    uint32_t burst;
+    unsigned silent_nops;
     uint64_t held;
     unsigned asked;  // writes
     uint32_t window; // MaxCmdSN as it was told
@@ -67,12 +73,14 @@ static uint64_t held_by_all;
 static uint64_t aborted_count; // writes of all sessions
 static struct cg_list flows = {&flows, &flows};
 
-struct flow *flow_create(const uint8_t login[FLOW_HEADER]) {
+struct flow *flow_create(const uint8_t login[FLOW_HEADER], uint32_t burst) {
+    assert(burst > 0);
     struct flow *flow = calloc(1, sizeof(*flow));
     if (flow != NULL) {
         cg_list_push_back(&flows, &flow->node);
         memcpy(&flow->session, login + 14, sizeof(flow->session)); // tgtd sends it in host order
         flow->window = cdb_get32(login + 32);
+        flow->burst = burst;
         cg_list_init(&flow->waiting);
         for (unsigned i = 0; i < BUCKETS; i++) {
             cg_list_init(&flow->buckets[i]);
@@ -238,10 +246,24 @@ bool flow_hear(struct flow *flow, uint8_t *data, size_t length) {
                 return false;
             }
         }
+        if (flow->got == 0 && flow->body == 0 && (flow->header[0] & OPCODE) == NOP_OUT) {
+            flow->silent_nops += cdb_get32(flow->header + 16) == NO_TAG;
+        }
         data += run;
         length -= run;
     }
     return true;
+}
+
+size_t flow_padding(const struct flow *flow, size_t length) {
+    size_t padding = (4U - flow->header[7] % 4U) % 4U;
+    return length == flow->body ? MIN(padding, length) : 0;
+}
+
+unsigned flow_take_silent_nops(struct flow *flow) {
+    unsigned count = flow->silent_nops;
+    flow->silent_nops = 0;
+    return count;
 }
 
 bool flow_take_management(struct flow *flow, struct flow_management *out) {
@@ -310,6 +332,13 @@ static size_t ask_waiting(struct flow *flow, const uint8_t *header, uint8_t *out
     return length;
 }
 
+// Whether another Data-In would exceed the burst. All but the last of a read have the same length.
+static bool ends_sequence(const struct flow *flow, const uint8_t *header) {
+    uint32_t length = MAX(cdb_get32(header + 4) & 0xffffff, 1U);
+    uint32_t pdus = MAX(flow->burst / length, 1U);
+    return (cdb_get32(header + 36) + 1) % pdus == 0; // DataSN
+}
+
 size_t flow_send(struct flow *flow, const uint8_t header[FLOW_HEADER], uint8_t out[FLOW_SEND_MAX]) {
     uint8_t opcode = header[0] & OPCODE;
     uint8_t own[FLOW_HEADER];
@@ -322,6 +351,9 @@ size_t flow_send(struct flow *flow, const uint8_t header[FLOW_HEADER], uint8_t o
         forget(flow, answered);
     }
     memcpy(own, header, FLOW_HEADER);
+    if (opcode == DATA_IN && (header[1] & FINAL) == 0 && ends_sequence(flow, header)) {
+        own[1] |= FINAL;
+    }
     flow->closed = flow->held > BS_WRITES_OWN && held_by_all > BS_WRITES_MAX;
     if (flow->closed) {
         cdb_put32(own + 32, flow->window);

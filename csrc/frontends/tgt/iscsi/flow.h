@@ -21,13 +21,20 @@
 
 struct flow;
 
-// Of a session that begins with this answer to its login; NULL without memory.
-struct flow *flow_create(const uint8_t login[FLOW_HEADER]);
+// Of a session that begins with this answer to its login, and whose MaxBurstLength is `burst`.
+// NULL without memory.
+struct flow *flow_create(const uint8_t login[FLOW_HEADER], uint32_t burst);
 void flow_destroy(struct flow *flow);
 
 // The initiator has sent these bytes. False: it does not wait as it was told, so end its session.
 // Changes each text request in `data` to a NOP-Out (text.h).
 bool flow_hear(struct flow *flow, uint8_t *data, size_t length);
+
+// If the next `length` bytes from the initiator end a PDU, returns how many of them are padding.
+size_t flow_padding(const struct flow *flow, size_t length);
+
+// Returns how many NOP-Outs that ask for no reply have arrived whole since the last call.
+unsigned flow_take_silent_nops(struct flow *flow);
 
 // Whether tgtd's `header` answers a text request. If so, stores the header of that request.
 bool flow_take_text(struct flow *flow, const uint8_t header[FLOW_HEADER],
@@ -56,6 +63,7 @@ static inline uint64_t flow_lun_number(const uint8_t lun[8]) {
 
 // tgtd sends this header. Writes to `out` what has to be sent in its place: R2Ts that had to wait,
 // and the header. Returns the length; 0: the header is an R2T that waits.
+// tgtd sends a read's data as one sequence. The final bit is set here to keep to MaxBurstLength.
 size_t flow_send(struct flow *flow, const uint8_t header[FLOW_HEADER], uint8_t out[FLOW_SEND_MAX]);
 
 // Bytes of the data segment behind a header, with its padding.

@@ -7,9 +7,16 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #define RECEIVE_SEGMENT "1048576" // tgtd accepts a data segment of any length
 #define CHAP_MD5        "5"
+
+// RFC 7143's range and defaults, in bytes.
+#define LENGTH_MIN      512U
+#define LENGTH_MAX      0xffffffU
+#define DEFAULT_SEGMENT 8192U
+#define DEFAULT_BURST   262144U
 
 enum { TRANSIT = 0x80, STAGE = 0x0c, OPERATIONAL = 0x04 };
 
@@ -56,6 +63,31 @@ const char *negotiation_value(const char *text, size_t length, const char *key) 
     return value;
 }
 
+// Returns the decimal or hexadecimal length in a pair with this key. 0: another key, or no length.
+static uint32_t length_of(const char *pair, const char *key) {
+    const char *value = value_of(pair, key);
+    unsigned long length = value != NULL ? strtoul(value, NULL, 0) : 0;
+    return length >= LENGTH_MIN && length <= LENGTH_MAX ? (uint32_t)length : 0;
+}
+
+uint32_t negotiation_burst(const struct negotiation *state) {
+    return state->burst != 0 ? state->burst : DEFAULT_BURST;
+}
+
+uint32_t negotiation_segment(const struct negotiation *state) {
+    // tgtd needs this value before it answers MaxBurstLength. Its own limit is at least the
+    // default.
+    uint32_t burst = MIN(negotiation_burst(state), DEFAULT_BURST);
+    return MIN(state->segment != 0 ? state->segment : DEFAULT_SEGMENT, burst) / 4 * 4;
+}
+
+static void record_burst(struct negotiation *state, const char *pair) {
+    uint32_t burst = length_of(pair, "MaxBurstLength");
+    if (burst != 0 && (state->burst == 0 || burst < state->burst)) {
+        state->burst = burst;
+    }
+}
+
 // Returns the position of `item` in a comma-separated list, or SIZE_MAX.
 static size_t position_in(const char *list, const char *item) {
     for (size_t position = 0; *list != '\0'; position++) {
@@ -80,6 +112,12 @@ static char *put(struct output *out, const char *key, const char *value) {
     }
     out->length += (size_t)length + 1;
     return pair;
+}
+
+static void put_number(struct output *out, const char *key, uint32_t number) {
+    char value[sizeof("4294967295")];
+    snprintf(value, sizeof(value), "%u", number);
+    put(out, key, value);
 }
 
 static unsigned default_bit(const char *pair) {
@@ -115,10 +153,15 @@ static void put_digest(struct output *out, const char *key, const char *list, bo
     put(out, key, *enabled || none != SIZE_MAX ? "None" : list); // tgtd rejects other lists
 }
 
-static void edit_offer(struct negotiation *state, struct output *out, const char *pair) {
+static void edit_offer(struct negotiation *state, struct output *out, const char *pair,
+                       bool operational) {
     const char *value;
+    uint32_t segment = operational ? length_of(pair, "MaxRecvDataSegmentLength") : 0;
     state->offered |= default_bit(pair);
-    if (value_of(pair, "InitiatorName") != NULL || value_of(pair, "TargetName") != NULL) {
+    record_burst(state, pair);
+    if (segment != 0) {
+        state->segment = segment; // tgtd gets it at the end of the stage, when the burst is known
+    } else if (value_of(pair, "InitiatorName") != NULL || value_of(pair, "TargetName") != NULL) {
         put_name(out, pair);
     } else if ((value = value_of(pair, "CHAP_A")) != NULL) {
         state->lacks_md5 = position_in(value, CHAP_MD5) == SIZE_MAX;
@@ -133,14 +176,10 @@ static void edit_offer(struct negotiation *state, struct output *out, const char
 }
 
 static void record_request(struct negotiation *state, const char *text, size_t length) {
-    const char *value;
     if (!state->started) { // tgtd reads these keys only in the first request
         state->started = true;
         copy_name(state->initiator, negotiation_value(text, length, "InitiatorName"));
         copy_name(state->target, negotiation_value(text, length, "TargetName"));
-    }
-    if ((value = negotiation_value(text, length, "MaxRecvDataSegmentLength")) != NULL) {
-        state->segment = (uint32_t)strtoul(value, NULL, 0);
     }
 }
 
@@ -157,13 +196,16 @@ int negotiation_request(struct negotiation *state, uint8_t flags, const char *te
         const char *type = negotiation_value(text, length, "SessionType");
         state->discovery = type != NULL && strcmp(type, "Discovery") == 0;
     }
+    bool operational = (flags & STAGE) == OPERATIONAL;
     for (const char *at = text, *pair; (pair = next_pair(&at, text + length)) != NULL;) {
-        edit_offer(state, &edited, pair);
+        edit_offer(state, &edited, pair, operational);
     }
     record_request(state, out, edited.length);
-    bool operational = (flags & STAGE) == OPERATIONAL;
-    for (unsigned i = 0; operational && (flags & TRANSIT) && !state->discovery && i < DEFAULTS;
-         i++) {
+    bool last = operational && (flags & TRANSIT) != 0;
+    if (last) {
+        put_number(&edited, "MaxRecvDataSegmentLength", negotiation_segment(state));
+    }
+    for (unsigned i = 0; last && !state->discovery && i < DEFAULTS; i++) {
         if ((state->offered & 1U << i) == 0) {
             put(&edited, defaults[i].key, defaults[i].value);
             state->offered |= 1U << i;
@@ -177,17 +219,21 @@ static void edit_answer(struct negotiation *state, struct output *out, const cha
                         unsigned group) {
     state->declared |= value_of(pair, "MaxRecvDataSegmentLength") != NULL;
     state->uses_chap |= strcmp(pair, "AuthMethod=CHAP") == 0;
+    record_burst(state, pair);
+    if ((state->defaulted & default_bit(pair)) != 0) {
+        return;
+    }
     if (value_of(pair, "TargetPortalGroupTag") != NULL) {
-        char tag[sizeof("4294967295")];
-        snprintf(tag, sizeof(tag), "%u", group);
         if (state->resumed == NULL) { // it belongs in the first response
-            put(out, "TargetPortalGroupTag", tag);
+            put_number(out, "TargetPortalGroupTag", group);
         }
     } else if (state->header_digest && strcmp(pair, "HeaderDigest=None") == 0) {
         put(out, "HeaderDigest", "CRC32C");
     } else if (state->data_digest && strcmp(pair, "DataDigest=None") == 0) {
         put(out, "DataDigest", "CRC32C");
-    } else if ((state->defaulted & default_bit(pair)) == 0) {
+    } else if (length_of(pair, "FirstBurstLength") > negotiation_burst(state)) {
+        put_number(out, "FirstBurstLength", negotiation_burst(state));
+    } else {
         put(out, pair, NULL);
     }
 }

@@ -9,6 +9,8 @@
 //   Own offers   tgtd adds a login round whenever it offers or declares a value, and UEFI firmware
 //                fails in that round. So MaxRecvDataSegmentLength is declared here, and tgtd is
 //                offered the default of each key that the initiator omits.
+//   Lengths      tgtd is told negotiation_segment() in place of the initiator's
+//                MaxRecvDataSegmentLength. FirstBurstLength is limited to MaxBurstLength.
 #ifndef CG_FRONTENDS_TGT_NEGOTIATION_H
 #define CG_FRONTENDS_TGT_NEGOTIATION_H
 
@@ -31,19 +33,21 @@ struct negotiation {
     bool lacks_md5;     // CHAP_A names only other algorithms
     bool header_digest; // CRC32C
     bool data_digest;
-    uint32_t segment; // the initiator's MaxRecvDataSegmentLength; 0: not declared
     // Private.
+    uint32_t segment; // the initiator's MaxRecvDataSegmentLength; 0: not declared
+    uint32_t burst;   // the lowest MaxBurstLength that either side has sent; 0: none
     bool started;
     bool declared;
     unsigned offered;   // bits of the keys with defaults that tgtd has received
     unsigned defaulted; // those of them that the initiator did not send
 };
 
-// The longest data segment that may be sent to the initiator.
-static inline size_t negotiation_segment(const struct negotiation *state) {
-    const size_t least = 512, standard = 8192, most = 256U << 10;
-    return state->segment < least ? standard : state->segment > most ? most : state->segment;
-}
+// The session's MaxBurstLength.
+uint32_t negotiation_burst(const struct negotiation *state);
+
+// The longest data segment that is sent to the initiator. It fits into a burst, and is a multiple
+// of 4, because tgtd writes a segment's padding over the data of the next one.
+uint32_t negotiation_segment(const struct negotiation *state);
 
 // Returns the value of `key`, or NULL.
 const char *negotiation_value(const char *text, size_t length, const char *key);

@@ -20,6 +20,7 @@ struct watch {
     int fd;
     struct epoll_event wanted; // by tgtd
     uint32_t registered;       // the events that the kernel watches
+    unsigned ignored_stops;    // see bs_events_keep_writing
 };
 
 static struct watch *watches[BS_DESCRIPTORS_MAX];
@@ -40,6 +41,13 @@ bool bs_events_begin(int fd) {
     }
     watches[fd] = watch;
     return watch != NULL;
+}
+
+void bs_events_keep_writing(int fd, unsigned count) {
+    struct watch *watch = watch_of(fd);
+    if (watch != NULL) {
+        watch->ignored_stops += count;
+    }
 }
 
 void bs_events_end(int fd) {
@@ -107,8 +115,12 @@ CG_API int epoll_ctl(int epoll, int operation, int fd, struct epoll_event *event
             cg_list_push_back(&watched, &watch->node);
             loop_fd = epoll;
         }
-        uint32_t ended = watch->wanted.events & EPOLLERR;
-        watch->wanted = (struct epoll_event){event->events | ended, event->data};
+        uint32_t kept = watch->wanted.events & EPOLLERR;
+        if ((event->events & EPOLLOUT) == 0 && watch->ignored_stops > 0) {
+            watch->ignored_stops--;
+            kept |= EPOLLOUT;
+        }
+        watch->wanted = (struct epoll_event){event->events | kept, event->data};
         return 0;
     }
     if (watch != NULL && operation == EPOLL_CTL_DEL) {

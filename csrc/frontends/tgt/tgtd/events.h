@@ -17,6 +17,11 @@
 // does at the end of a login. Returns false without memory.
 bool bs_events_begin(int fd);
 
+// tgtd has received `count` NOP-Outs that ask for no reply. It queues each among its replies, and
+// stops polling for output when it reaches one, although replies may follow. So its next `count`
+// requests to stop are ignored. That costs one idle round each if no reply follows.
+void bs_events_keep_writing(int fd, unsigned count);
+
 // Before the buffers end. Does nothing for other descriptors.
 void bs_events_end(int fd);
 

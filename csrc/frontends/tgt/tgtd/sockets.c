@@ -119,7 +119,7 @@ void bs_session_begin(int fd, const uint8_t *login, const struct negotiation *ne
     end(fd);
     // Without memory it is not looked at.
     struct session *session = calloc(1, sizeof(*session) + strlen(target) + 1);
-    struct flow *flow = session != NULL ? flow_create(login) : NULL;
+    struct flow *flow = session != NULL ? flow_create(login, negotiation_burst(negotiation)) : NULL;
     if (flow == NULL) {
         free(session);
         return;
@@ -202,15 +202,33 @@ static bool session_send_header(int fd, struct session *session, const uint8_t *
     return session->data > 0 || session_send_text(fd, session, "", 0);
 }
 
+// As read(), but counts a data segment's padding without storing it. tgtd has no room for the
+// padding of a command's last Data-Out if that begins at an offset that is not a multiple of 4.
+static ssize_t session_read(int fd, const struct session *session, void *data, size_t length) {
+    uint8_t dropped[3];
+    size_t padding = flow_padding(session->flow, length);
+    assert(padding <= sizeof(dropped) && padding <= length);
+    size_t payload = length - padding;
+    ssize_t got = payload > 0 ? bs_socket_read(fd, data, payload) : 0;
+    if (padding == 0 || got < (ssize_t)payload) {
+        return got;
+    }
+    ssize_t more = bs_socket_read(fd, dropped, padding);
+    return more > 0 ? got + more : got > 0 ? got : more;
+}
+
 // ---- Before libc's
 
 CG_API ssize_t read(int fd, void *data, size_t length) {
     if (bs_login_watches(fd)) {
         return bs_login_read(fd, data, length);
     }
-    ssize_t got = bs_socket_read(fd, data, length);
     struct session *session = session_of(fd);
-    if (got <= 0 || session == NULL) {
+    if (session == NULL) {
+        return bs_socket_read(fd, data, length);
+    }
+    ssize_t got = session_read(fd, session, data, length);
+    if (got <= 0) {
         return got;
     }
     if (!flow_hear(session->flow, data, (size_t)got)) {
@@ -221,6 +239,7 @@ CG_API ssize_t read(int fd, void *data, size_t length) {
                     peer);
         return 0; // as if it had closed the connection
     }
+    bs_events_keep_writing(fd, flow_take_silent_nops(session->flow));
     struct flow_management request;
     if (flow_take_management(session->flow, &request)) {
         bs_clients_expect_management(&request);

@@ -1,4 +1,4 @@
-foreach name : ['cdb', 'copy', 'digest', 'discovery', 'flow', 'identity', 'machine', 'mode_pages', 'options', 'space', 'status', 'text', 'unmap_list', 'zero']
+foreach name : ['cdb', 'copy', 'digest', 'discovery', 'flow', 'identity', 'machine', 'mode_pages', 'negotiation', 'options', 'space', 'status', 'text', 'unmap_list', 'zero']
   test('tgt-' + name,
     executable('test_tgt_' + name, 'test_' + name + '.c',
       dependencies: [tgt_pure_dep, cmocka_dep]),

@@ -124,6 +124,17 @@ static void test_replies_leave_together_when_the_last_is_written(void **state) {
     assert_memory_equal(got, pattern, 5 * HEADER);
 }
 
+static void test_each_silent_nop_keeps_the_socket_writable_once(void **state) {
+    (void)state;
+    log_in(SOCK_STREAM);
+    bs_events_keep_writing(target, 2);
+    want(EPOLLIN | EPOLLOUT);
+    for (unsigned i = 0; i < 3; i++) {
+        want(EPOLLIN);
+        assert_int_equal(poll_once(), i < 2 ? EPOLLOUT : 0);
+    }
+}
+
 static void test_reply_does_not_wait_for_commands_that_were_read_ahead(void **state) {
     (void)state;
     log_in(SOCK_STREAM);
@@ -244,6 +255,7 @@ int main(void) {
         SESSION_TEST(test_commands_that_were_read_ahead_are_reported),
         SESSION_TEST(test_input_is_whole_however_it_is_split),
         SESSION_TEST(test_replies_leave_together_when_the_last_is_written),
+        SESSION_TEST(test_each_silent_nop_keeps_the_socket_writable_once),
         SESSION_TEST(test_reply_does_not_wait_for_commands_that_were_read_ahead),
         SESSION_TEST(test_endless_replies_starve_neither_the_initiator_nor_other_descriptors),
         SESSION_TEST(test_output_is_bounded_and_whole_if_the_initiator_pauses),

@@ -22,7 +22,7 @@ static struct flow *begin(void) {
     uint8_t login[FLOW_HEADER] = {0};
     received = 0;
     cdb_put32(login + 32, WINDOW - 1);
-    struct flow *flow = flow_create(login);
+    struct flow *flow = flow_create(login, 256U << 10);
     assert_non_null(flow);
     return flow;
 }
@@ -154,6 +154,24 @@ static void what_is_aborted_makes_room(void **state) {
     flow_destroy(flow);
 }
 
+static void padding_and_silent_nop_are_found_however_the_pdu_is_split(void **state) {
+    (void)state;
+    struct flow *flow = begin();
+    uint8_t nop[FLOW_HEADER + 8] = {0x40, 0x80, [7] = 5};
+    cdb_put32(nop + 16, UINT32_MAX);
+    for (size_t i = 0; i < sizeof(nop); i++) {
+        size_t left = sizeof(nop) - i;
+        assert_int_equal(flow_take_silent_nops(flow), 0);
+        assert_int_equal(flow_padding(flow, left), left > 8 ? 0 : left > 3 ? 3 : left);
+        assert_true(flow_hear(flow, nop + i, 1));
+    }
+    assert_int_equal(flow_take_silent_nops(flow), 1);
+    cdb_put32(nop + 16, 7); // asks for a reply
+    assert_true(flow_hear(flow, nop, sizeof(nop)));
+    assert_int_equal(flow_take_silent_nops(flow), 0);
+    flow_destroy(flow);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(data_is_asked_for_when_there_is_room),
@@ -161,6 +179,7 @@ int main(void) {
         cmocka_unit_test(the_window_stands_still_while_there_is_no_room),
         cmocka_unit_test(who_sends_beyond_the_window_is_found_out),
         cmocka_unit_test(what_is_aborted_makes_room),
+        cmocka_unit_test(padding_and_silent_nop_are_found_however_the_pdu_is_split),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

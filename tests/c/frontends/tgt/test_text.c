@@ -97,7 +97,7 @@ static void only_headers_of_text_requests_are_changed(void **state) {
     (void)state;
     uint8_t login[FLOW_HEADER] = {0}, request[FLOW_HEADER];
     uint8_t pdu[FLOW_HEADER + 4] = {0x44, FINAL, [7] = 4, [19] = 9, [FLOW_HEADER] = 0x04};
-    struct flow *flow = flow_create(login);
+    struct flow *flow = flow_create(login, 256U << 10);
     for (size_t i = 0; i < sizeof(pdu); i++) {
         assert_true(flow_hear(flow, pdu + i, 1));
     }
