@@ -9,6 +9,7 @@ from gateway.mds.doors.call import Call
 from gateway.mds.store import Transaction
 from gateway.mds.store.refusal import RefusalError
 from gateway.mds.volumes import (
+    exported,
     leases,
     limits,
     moving,
@@ -58,7 +59,9 @@ def open_file(txn: Transaction, call: Call, request: ns.OpenFileRequest) -> ns.O
     record = leases.opened_before(txn, found, request.sessionID, call.clock)
     if record is None:
         if request.onlyWriter:
-            leases.refuse_writers(txn, found, call.clock, request.process.gateway)
+            gateway = request.process.gateway
+            floating = bool(gateway) and exported.is_floating(txn, found.info.id)
+            leases.refuse_writers(txn, found, call.clock, gateway, floating=floating)
         record = leases.begin(
             txn,
             found,

@@ -349,6 +349,7 @@ class Exports:
     ) -> None:
         """Of targets that are the caller's; that there is a gateway anybody may know."""
         theirs = {entry.record.iqn for entry in response.exports}
+        floating = {entry.record.floating.partition("/")[0] for entry in response.exports}
         for heard_s, report in self._gateways.values():
             told = response.gateways.add(
                 gateway=report.gateway,
@@ -359,6 +360,10 @@ class Exports:
                 addresses=report.addresses,
             )
             told.targets.extend(target for target in report.targets if target.iqn in theirs)
+            if report.HasField("floating"):
+                told.floating.problem = report.floating.problem
+                found = (one for one in report.floating.connections if one.ip in floating)
+                told.floating.connections.extend(found)
             if not logins:
                 for target in told.targets:
                     target.ClearField("logins")

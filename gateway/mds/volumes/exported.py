@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 
 from gateway.mds.store import Space, Transaction, add_u64, get_record, parse, put_record, u64
+from gateway.mds.store.seal import DamagedRecordError
 from gateway.mds.volumes import rules, tree
 from gateway.proto import iscsi_pb2
 from gateway.proto import store_pb2 as st
@@ -51,13 +52,27 @@ def lun_of(txn: Transaction, file_id: int) -> iscsi_pb2.ExportLun | None:
     return next((lun for _, lun in _luns(txn, file_id) if not _is_snapshot(lun)), None)
 
 
-def target_of(txn: Transaction, file_id: int) -> tuple[str, list[str]]:
-    """The target of the volume itself, or "", and the paths of all its LUNs."""
+def _record_of(txn: Transaction, file_id: int) -> iscsi_pb2.ExportRecord:
+    """The export of the volume itself, or an empty record."""
     for iqn, lun in _luns(txn, file_id):
         stored = get_record(txn, Space.EXPORTS, iqn.encode(), st.StoredExport)
         if stored is not None and not _is_snapshot(lun):
-            return iqn, [*map(path_of, parse(iscsi_pb2.ExportRecord, stored.record).luns)]
-    return "", []
+            return parse(iscsi_pb2.ExportRecord, stored.record)
+    return iscsi_pb2.ExportRecord()
+
+
+def target_of(txn: Transaction, file_id: int) -> tuple[str, list[str]]:
+    """The target of the volume itself, or "", and the paths of all its LUNs."""
+    record = _record_of(txn, file_id)
+    return record.iqn, [*map(path_of, record.luns)]
+
+
+def is_floating(txn: Transaction, file_id: int) -> bool:
+    """Whether the volume's export has a floating address. False if its record is damaged."""
+    try:
+        return bool(_record_of(txn, file_id).floating)
+    except DamagedRecordError:
+        return False
 
 
 def follow_rename(txn: Transaction, file_id: int, path: str) -> None:

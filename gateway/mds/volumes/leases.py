@@ -180,11 +180,16 @@ def _yields_to(record: st.SessionRecord, gateway: str, clock: Clock) -> bool:
     return is_own or is_silent_gateway(record, clock) or not may_write(record)
 
 
-def refuse_writers(txn: Transaction, found: Found, clock: Clock, gateway: str = "") -> None:
+def refuse_writers(
+    txn: Transaction, found: Found, clock: Clock, gateway: str = "", *, floating: bool = False
+) -> None:
     """Refuses (kFileOccupied) while someone has the volume open for writing. A `gateway` is not
-    refused because of itself, silent gateways or clients that have not written yet."""
+    refused because of itself, silent gateways or clients that have not written yet, nor because of
+    any gateway if the export has a `floating` address."""
     for record in of_file(txn, found.info.id):
-        if gateway and _yields_to(record, gateway, clock):
+        if gateway and (
+            _yields_to(record, gateway, clock) or (floating and record.process.gateway)
+        ):
             continue
         if is_live(record, clock) and _is_writer(record, found.info):
             raise RefusalError(

@@ -32,7 +32,7 @@ void register_retry_end(struct lun_state *state, struct bs_command *command,
 int register_retry_refuse(struct lun_state *state, struct scsi_cmd *cmd, struct bs_status status) {
     assert(status.status != SAM_GOOD);
     if (!register_needs_retry(host_cdb(cmd), status))
-        return bs_finish(cmd, status);
+        return bs_finish(cmd, bs_lun_refusal(state->lun, status));
     struct bs_command *command = bs_command_begin(state->lun, cmd);
     if (command == NULL)
         return BS_FULL;

@@ -188,6 +188,13 @@ int bs_finish(struct scsi_cmd *cmd, struct bs_status status) {
     return status.status;
 }
 
+struct bs_status bs_lun_refusal(const struct bs_lun *lun, struct bs_status status) {
+    bool redirects = status.status == SAM_CHECK_CONDITION && status.key == KEY_NOT_READY &&
+                     (status.code == ASC_STANDBY || status.code == ASC_TRANSITION ||
+                      status.code == ASC_UNAVAILABLE);
+    return redirects && lun->only_path ? (struct bs_status){.status = SAM_BUSY} : status;
+}
+
 void bs_command_release(struct bs_command *command) {
     free(command->scratch);
     command->scratch = NULL;
@@ -199,7 +206,7 @@ void bs_command_release(struct bs_command *command) {
 void bs_command_end(struct bs_command *command, struct bs_status status) {
     struct scsi_cmd *cmd = command->cmd;
     bs_command_release(command);
-    bs_task_complete(command->lun, cmd, bs_finish(cmd, status));
+    bs_task_complete(command->lun, cmd, bs_finish(cmd, bs_lun_refusal(command->lun, status)));
 }
 
 struct bs_status bs_command_failed(struct bs_lun *lun, int result, uint64_t mismatch) {

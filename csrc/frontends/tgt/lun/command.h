@@ -115,6 +115,10 @@ struct bs_status bs_command_failed(struct bs_lun *lun, int result, uint64_t mism
 // Applies arrival_status, unless the command's own session has aborted it.
 int bs_finish(struct scsi_cmd *cmd, struct bs_status status);
 
+// The status as the initiator gets it. NOT READY with an ALUA code sends a host to another path.
+// With a floating address it has none and would fail the command, so it gets BUSY and retries.
+struct bs_status bs_lun_refusal(const struct bs_lun *lun, struct bs_status status);
+
 // CHECK CONDITION with key and code (ASC << 8 | ASCQ).
 int bs_sense(struct scsi_cmd *cmd, uint8_t key, uint16_t code);
 

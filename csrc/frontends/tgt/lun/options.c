@@ -27,6 +27,7 @@ enum option {
     OPTION_IDENTITY,
     OPTION_UUID,
     OPTION_WAIT,
+    OPTION_FLOATING,
     OPTION_COUNT,
 };
 
@@ -46,6 +47,7 @@ static const char *const names[OPTION_COUNT] = {
     [OPTION_IDENTITY] = "identity",
     [OPTION_UUID] = "uuid",
     [OPTION_WAIT] = "wait",
+    [OPTION_FLOATING] = "floating",
 };
 
 struct parser {
@@ -177,6 +179,8 @@ static int set(const struct parser *parser, enum option option, const char *valu
         return set_flag(parser, key, value, &out->standby);
     case OPTION_WAIT:
         return set_flag(parser, key, value, &out->wait);
+    case OPTION_FLOATING:
+        return set_flag(parser, key, value, &out->floating);
     case OPTION_LUN_0:
         return set_flag(parser, key, value, &out->lun_0);
     case OPTION_UUID:
@@ -207,7 +211,7 @@ static int parse_one(struct parser *parser, char *pair) {
     return refuse(parser, -EINVAL,
                   "unknown option %s=: valid options are mds, owner, password-file, timeout, "
                   "block, read-only, thin, gateway, group, port, standby, lun-0, identity, uuid, "
-                  "wait",
+                  "wait, floating",
                   pair);
 }
 

@@ -16,6 +16,7 @@
 //   group=N                       target port group, 1 to 65535 (default 1)
 //   port=N                        relative target port, 1 to 65535 (default: the group)
 //   standby=yes|no                open without taking the volume over; no effect if read-only
+//   floating=yes|no               one port that moves between gateways, which all use one group
 //   lun-0=yes|no                  become unit 0, in place of tgtd's controller, whatever the number
 //   uuid=HEX                      serve only the volume with this UUID (default: the first opened)
 //   wait=yes|no                   no: create the LUN at once, and open its volume in the background
@@ -44,6 +45,7 @@ struct bs_options {
     bool read_only;
     bool thin;
     bool standby;
+    bool floating;
     bool lun_0;
     bool wait;
     bool has_timeout;

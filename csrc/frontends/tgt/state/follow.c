@@ -29,7 +29,8 @@ void lun_state_take(struct lun_state *state, const lun_shared_state *next, uint6
     lun_shared_copy(state->now, next);
     state->revision = revision;
     state->known = true;
-    state->lun->served_elsewhere = alua_has_others(next, state->lun->options.gateway);
+    state->lun->served_elsewhere =
+        state->lun->options.floating || alua_has_others(next, state->lun->options.gateway);
     // The epoch tells who is behind: a claim by an older owner can arrive after we took over.
     if (state->owner && next->has_active_gateway &&
         strcmp(next->active_gateway, state->lun->options.gateway) != 0 &&

@@ -26,6 +26,12 @@ static void step(struct lun_state *state, enum lun_event event) {
     state->take_asked &= now.takeover;
     lun->active = now.phase == LUN_ACTIVE;
     lun->retired = now.phase == LUN_RETIRED;
+    lun->only_path =
+        lun->options.floating && now.phase != LUN_UNAVAILABLE && now.phase != LUN_RETIRED;
+    // The host has only this path. Its next login takes the volume back, and no command that it
+    // has sent before may run then.
+    if (lun->options.floating && before.phase == LUN_ACTIVE && now.phase == LUN_STANDBY)
+        host_close_sessions(lun);
     if (now.takeover || lun_machine_role(now) == lun_machine_role(before))
         return;
     // The session that asked for a takeover has its response. No session has the ID 0.
@@ -55,7 +61,8 @@ static struct bs_status apply_publish(struct lun_state_change *change, lun_share
     if (change->epoch != claimed_epoch(state))
         return (struct bs_status){.status = SAM_BUSY}; // the volume is another one by now
     struct alua_own own = lun_state_own(state);
-    int result = alua_publish(next, &own, NULL, changed);
+    *changed = false;
+    int result = state->lun->options.floating ? 0 : alua_publish(next, &own, NULL, changed);
     if (result == -EEXIST)
         bs_lun_log(state->lun, true,
                    "group=%u or port=%u is used by another gateway: give each gateway its own",
@@ -121,8 +128,10 @@ static void open_failed(struct lun_state *state, int result, const char *error) 
     if (strncmp(state->reason, error, sizeof(state->reason) - 1) != 0)
         bs_lun_log(state->lun, true, "cannot open the volume: %s", error);
     snprintf(state->reason, sizeof(state->reason), "%s", error);
-    if (state->opening_if_free)
+    if (state->opening_if_free) {
+        state->lun->only_path &= result != -EBUSY; // another client writes, so retries are in vain
         return;
+    }
     if (result == -EBUSY && state->opening_unasked) {
         if (state->take_asked)
             open_volume(state, false);
@@ -260,6 +269,7 @@ void lun_state_role_start(struct lun_state *state) {
     const struct bs_options *options = &state->lun->options;
     state->starting = true;
     state->machine = lun_machine_start(options->read_only, options->standby);
+    state->lun->only_path = options->floating;
 }
 
 static void on_first_state(struct lun_state *state) {
@@ -276,7 +286,7 @@ static void on_first_state(struct lun_state *state) {
     // A client that has written since then may be alive. The gateway's process decides that case.
     bool is_last =
         !state->now->has_active_gateway || state->now->active_epoch == state->lun->info.epoch;
-    bool takes = mine && (evicted || (state->starting && is_last));
+    bool takes = mine && (evicted || (state->starting && is_last)) && !state->lun->options.floating;
     state->starting = false;
     if (state->machine.takeover || state->lun->volume == NULL)
         return;
