@@ -88,7 +88,7 @@ def describe(session: Session, path: str) -> ExportConnections:
         for name in sorted(logins)
         for login in logins[name].refused
     ]
-    state = _reservations(session, path)
+    state = reservations(session, path)
     return ExportConnections(
         volume=path,
         export=export,
@@ -112,7 +112,7 @@ def describe(session: Session, path: str) -> ExportConnections:
     )
 
 
-def _reservations(session: Session, path: str) -> ReservationState:
+def reservations(session: Session, path: str) -> ReservationState:
     try:
         _, shared = session.run(lambda mds: mds.shared_state(path))
         return LunState.FromString(shared).reservations

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from gateway.base.results import NOT_IN_JSON
+from gateway.base.results import NOT_IN_JSON, OMIT_IF_NONE
 from gateway.base.session import Session
 from gateway.errors import CopygateError, NotFoundError, StorageError
 from gateway.health import paths
@@ -59,6 +59,8 @@ class ExportGateway:
     """In a list of exports, known only for the gateway on this machine."""
     luns: tuple[GatewayLun, ...] = ()
     """Empty for a gateway of an earlier release."""
+    holds_address: bool | None = field(default=None, metadata=OMIT_IF_NONE)
+    """With a floating address: whether the gateway's machine has it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,6 +77,8 @@ class Export:
     anyone: bool
     damaged: bool
     discovery_chap: bool = False
+    floating: str | None = field(default=None, metadata=OMIT_IF_NONE)
+    """The floating address, as ADDRESS/BITS."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,6 +125,12 @@ def describe(
     record = entry.record
     luns = tuple(_lun(session, lun) for lun in record.luns)
     gateways = (_gateway(record.iqn, one, here, reports) for one in record.gateways)
+    if record.floating:
+        running = {one.gateway: one.targets for one in reports if is_running(one)}
+        holders = paths.holders(
+            record, {g: {t.iqn: t for t in some} for g, some in running.items()}
+        )
+        gateways = (replace(one, holds_address=one.gateway in holders) for one in gateways)
     return Export(
         iqn=record.iqn,
         owner=entry.owner,
@@ -132,6 +142,7 @@ def describe(
         anyone=record.anyone,
         damaged=entry.damaged,
         discovery_chap=record.discovery_chap,
+        floating=record.floating or None,
     )
 
 

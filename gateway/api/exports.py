@@ -14,6 +14,7 @@ from gateway import cancellation
 from gateway.api import (
     export_confirmation,
     export_connections,
+    export_floating,
     export_script,
     export_state,
     gateway_portals,
@@ -27,11 +28,12 @@ from gateway.base.results import NOT_IN_JSON, OMIT_IF_NONE
 from gateway.base.session import Session
 from gateway.errors import CopygateError, InvalidArgumentError, NotFoundError, UnavailableError
 from gateway.iscsi import control, records, rules
-from gateway.iscsi.all_gateways import Omitted, parse_network
+from gateway.iscsi.all_gateways import Choice, Omitted, parse_network
 from gateway.iscsi.export_records import former_export, list_exports, put_change, remove_export
 from gateway.iscsi.host import default_gateway
 from gateway.iscsi.plan import Account
 from gateway.proto import export_pb2 as ex
+from gateway.proto.iscsi_pb2 import ExportRecord
 from gateway.units import parse_size
 from gateway.volumes import namespace
 from gateway.volumes.names import listed, volume_path
@@ -71,8 +73,9 @@ class Exported:
     gateway_running: bool = field(default=True, metadata=NOT_IN_JSON)
     """Whether the gateway runs, on any machine."""
     paths: tuple[ExportGateway, ...] | None = field(default=None, metadata=OMIT_IF_NONE)
-    """With `all_gateways`: the target's gateways, and those that could not be added."""
+    """With `all_gateways` or a floating address: the target's gateways, and those omitted."""
     omitted: tuple[Omitted, ...] | None = field(default=None, metadata=OMIT_IF_NONE)
+    floating: str | None = field(default=None, metadata=OMIT_IF_NONE)
 
     @property
     def urls(self) -> list[str]:
@@ -162,6 +165,7 @@ class Exports:
         if_revision: int | None = None,
         all_gateways: bool = False,
         network: str | None = None,
+        floating: str | None = None,
     ) -> Exported:
         """Exports a volume or snapshot, or changes its export; omitted settings keep their values.
 
@@ -179,7 +183,15 @@ class Exports:
 
         `all_gateways` adds every running gateway with its address in `network`, which is by default
         that of the target's portals or of other exports. It implies `allow_remote`.
+
+        `floating` is an unused address, as ADDRESS/BITS, which becomes the target's only portal and
+        moves between the gateways in its subnet. The call then waits until one of them has it.
         """
+        if floating is not None and (gateway or portals or group is not None or network):
+            raise InvalidArgumentError(
+                "--floating cannot be combined with --gateway, --portal, --group or --network",
+                hint="the target gets every gateway in the address's subnet, and no other portal",
+            )
         if all_gateways and (gateway is not None or portals or group is not None):
             raise InvalidArgumentError(
                 "--all-gateways cannot be combined with --gateway, --portal or --group",
@@ -220,7 +232,13 @@ class Exports:
             self._check_gateway(gateway)
         around = self._surroundings(add_local) if gateway is None else None
         serving = self._gateways_by_target()
-        gateways = gateway_portals.of_cluster(session) if all_gateways else None
+
+        def choose(record: ExportRecord) -> Choice:
+            if floating is None and (subnet or not record.floating):
+                return gateway_portals.of_cluster(session).choose(record, subnet)
+            address = record.floating if floating is None else floating
+            return export_floating.choose(session, record, address)
+
         done = put_change(
             session,
             change,
@@ -228,7 +246,8 @@ class Exports:
             only_new=only_new,
             around=around,
             if_revision=if_revision,
-            choose_gateways=partial(gateways.choose, network=subnet) if gateways else None,
+            choose_gateways=choose if all_gateways or floating is not None else None,
+            check=partial(export_floating.check_change, session),
         )
         here = self._local("settle", revision=done.revision, iqn=done.iqn)
         result = Exported(
@@ -245,8 +264,13 @@ class Exports:
         )
         if done.choice is not None:
             export_confirmation.wait(session, done.iqn, done.revision, done.choice.portals)
-            paths = self._settled_paths(change.volume)
-            result = replace(result, paths=paths, omitted=done.choice.omitted)
+            result = replace(result, omitted=done.choice.omitted)
+        if done.floating:
+            paths = export_floating.await_holder(session, change.volume, done)
+            result = replace(result, paths=paths, floating=done.floating)
+            here = self._local("status")
+        elif done.choice is not None:
+            result = replace(result, paths=self._settled_paths(change.volume))
         targets = here["targets"] if here is not None and here["gateway"] == done.gateway else []
         target = next((target for target in targets if target["iqn"] == done.iqn), None)
         if target is None:

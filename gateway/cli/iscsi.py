@@ -123,6 +123,11 @@ _RUN_DIR = click.option(
     "target's portals, of other exports, or of the cluster).",
 )  # fmt: skip
 @click.option(
+    "--floating", metavar="ADDRESS/BITS",
+    help="Serve the target only at this unused address, which moves to another gateway of its "
+    "subnet when one fails. Repeat it to add new machines. Experimental; needs keepalived.",
+)  # fmt: skip
+@click.option(
     "--group", type=int, metavar="N",
     help="Target port group of the gateway (default: a free number).",
 )  # fmt: skip
@@ -156,8 +161,9 @@ def export(
     VOLUME can be a snapshot (VOLUME@NAME), which is exported read-only. Settings that you omit keep
     their values, and repeating the command changes nothing.
 
-    For a path through every machine, use --all-gateways. To add one gateway to the target, use
-    --gateway and --portal. To clear the list of allowed initiators, use `--acl any`.
+    For a path through every machine, use --all-gateways. For failover with one path, use
+    --floating. To add one gateway to the target, use --gateway and --portal. To clear the list of
+    allowed initiators, use `--acl any`.
     """
     from gateway.cli.iscsi_change import account  # noqa: PLC0415 - imports protobuf
     from gateway.iscsi.rules import check_chap_choice  # noqa: PLC0415
@@ -184,6 +190,8 @@ def export(
     for one in result.omitted or ():
         click.echo(f"copygate: warning: gateway {one.gateway} was omitted: {one.reason}", err=True)
     has_failed = result.reason or any(path.reason for path in result.paths or ())
+    if result.floating and sum(bool(path.holds_address) for path in result.paths or ()) != 1:
+        has_failed = True
     return max(_report_unconfirmed(result.unconfirmed), 1 if has_failed else 0)
 
 
@@ -208,7 +216,13 @@ def _show_export(result: Exported) -> None:
     click.echo(f"{result.volume} {verb}: {result.iqn}")
     if result.detected_block_size:
         click.echo(f"  block size: {result.detected_block_size} bytes, detected from the content")
-    if result.paths:
+    if result.floating:
+        click.echo(
+            f"  LUN: {result.lun}\n  {iscsi_list.holders(result.floating, result.paths or ())}"
+        )
+        for path in result.paths or ():
+            click.echo(f"  {path.gateway}: {': '.join(filter(None, (path.state, path.reason)))}")
+    elif result.paths:
         click.echo(f"  LUN: {result.lun}")
         for path in result.paths:
             state = f"{path.state}: {path.reason}" if path.reason else path.state
@@ -320,6 +334,29 @@ def resize(app: App, volume: str, size: int) -> None:
     result = _exports(app).resize(volume, size)
     sizes = f"{format_size(result.size)} (before: {format_size(result.before)})"
     app.emit(result, lambda: click.echo(f"{result.volume} is now {sizes}"))
+
+
+@iscsi.command("portal")
+@_RUN_DIR
+@pass_app
+def portal(app: App, *, run_dir: Path | None) -> int:
+    """Move the floating addresses of the local gateway.
+
+    The command runs keepalived for the exports that were made with --floating, until it receives a
+    signal. It needs root, or CAP_NET_ADMIN and CAP_NET_RAW. The unit copygate-portal runs it beside
+    copygate-iscsi.
+    """
+    from gateway.iscsi import control  # noqa: PLC0415
+    from gateway.iscsi.vrrp.service import Service, check_privileges  # noqa: PLC0415
+
+    setup_log(app.log_level)
+    check_privileges()
+    gateway = (run_dir or control.default_folder()).absolute()
+    what = "the directory of copygate-portal"
+    folder = make_folder(Path(f"{gateway}-portal"), what, "--run-dir")
+    with exclusive(control.check_folder(folder), what, "--run-dir"):
+        log.info("following the gateway in %s", gateway)
+        return Service(gateway, folder).run()
 
 
 @iscsi.command("serve")

@@ -30,6 +30,16 @@ def _who(export: Export) -> str:
     return ", ".join(filter(None, [names, chap])) or "any"
 
 
+def holders(address: str, gateways: Sequence[ExportGateway]) -> str:
+    """Says which gateway has a floating address."""
+    names = [one.gateway for one in gateways if one.holds_address]
+    if len(names) > 1:
+        return (
+            f"floating address {address}: CONFLICT between {', '.join(names)}; see copygate status"
+        )
+    return f"floating address {address}: {f'on {names[0]}' if names else 'on NO gateway'}"
+
+
 def _state(lun: ExportedLun, gateway: ExportGateway) -> str:
     reported = next((one.state for one in gateway.luns if one.lun == lun.lun), None)
     if reported == "fenced":
@@ -39,13 +49,15 @@ def _state(lun: ExportedLun, gateway: ExportGateway) -> str:
     )
     if gateway.sessions:
         state += f", {gateway.sessions} sessions"
-    if reported is not None:
+    if reported == "standby" and gateway.holds_address:
+        state += ", ready for a login"
+    elif reported is not None:
         state += f", {reported}"
     elif gateway.state == "serving" and lun.active_gateway not in (None, gateway.gateway):
         state += ", standby"
     if gateway.reason and (_blocks(gateway) or reported not in ("active", "standby")):
         state += f": {gateway.reason}"
-    elif lun.taken_over and reported != "active":
+    elif lun.taken_over and reported != "active" and gateway.holds_address is not False:
         state += "; TAKEN OVER (copygate iscsi take)"
     return state
 
@@ -75,7 +87,9 @@ def show(found: ExportList) -> None:
         click.echo(f"\n{export.iqn}\n  allowed initiators: {_who(export)}")
         if export.discovery_chap:
             click.echo("  discovery requires CHAP")
-        for gateway in export.gateways:
+        if export.floating:
+            click.echo(f"  {holders(export.floating, export.gateways)}")
+        for gateway in () if export.floating else export.gateways:
             click.echo(f"  {gateway.gateway}: {', '.join(gateway.portals)}")
     for export in found.exports:
         if export.damaged:

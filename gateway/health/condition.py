@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Literal
 
-from gateway.health.paths import ACTIVE, REPORTS, STANDBY, STRANDS
+from gateway.health.paths import ACTIVE, REPORTS, SHARES, STANDBY, STRANDS
 from gateway.proto.conditions_pb2 import JobRecord, LunFacts, VolumeFacts
 from gateway.unfinished import LAZY_RESTORE, RECOVERY, REPLICATION
 from gateway.units import format_period
@@ -262,6 +262,9 @@ def of_lun(lun: LunFacts) -> Iterator[VolumeProblem]:
             what = f"the iSCSI export of {lun.volume} has lost a path: {'; '.join(lost)}"
             yield VolumeProblem("path_lost", what, "see: copygate iscsi list", serious=False)
         return
+    if lun.floating:
+        yield _of_floating(lun, lost)
+        return
     name = shlex.quote(lun.volume)
     waiting = [
         f"gateway {path.gateway} is on standby" for path in lun.paths if path.state == STANDBY
@@ -282,6 +285,16 @@ def of_lun(lun: LunFacts) -> Iterator[VolumeProblem]:
         remedy,
         serious=True,
     )
+
+
+def _of_floating(lun: LunFacts, lost: list[str]) -> VolumeProblem:
+    what = f"the iSCSI export of {lun.volume} is not served at {lun.floating}"
+    remedy = "see: copygate iscsi list; on each gateway, see: journalctl -u copygate-portal"
+    if any(path.problem.startswith(SHARES) for path in lun.paths):
+        what = f"the floating address {lun.floating} of {lun.volume} has several holders"
+        remedy = "allow IP protocol 112 (VRRP) between the gateways, and check their links"
+    reasons = "; ".join(lost) or "no gateway has that address"
+    return VolumeProblem("not_served", f"{what}: {reasons}", remedy, serious=True)
 
 
 def is_late(age_s: float, max_age_s: int) -> bool:

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from gateway.health import switch_off
 from gateway.health.status import Chunkserver, Daemon
 from gateway.health.switch_off import Survey
-from gateway.rpc.endpoint import host_of
+from gateway.rpc.endpoint import Endpoint, host_of, parse_endpoint
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +74,12 @@ def _services(survey: Survey) -> Iterator[tuple[str, str, str, str, bool]]:
         yield "fs", one.address, one.address, one.state, one.state != "offline"
     reporting = {one.gateway: "" for one in survey.gateways}
     portals = {
-        g.gateway: portal for e in survey.exports for g in e.gateways for portal in g.portals
+        g.gateway: str(Endpoint(host=g.address, port=parse_endpoint(portal).port))
+        if g.address
+        else portal
+        for e in survey.exports
+        for g in e.gateways
+        for portal in g.portals
     }
     for name, portal in (reporting | portals).items():
         yield "iscsi", name, portal, "online" if name in reporting else "offline", name in reporting

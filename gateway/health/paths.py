@@ -17,6 +17,7 @@ ACTIVE, STANDBY, DOWN = "active", "standby", "down"
 REPORTS = "reports: "
 """Precedes the error of a gateway that is running."""
 STRANDS = "is active, but has no session of "
+SHARES = "has the floating address together with "
 
 Targets = Mapping[str, Mapping[str, GatewayReport.Target]]
 """The targets of each running gateway, by gateway and IQN."""
@@ -32,6 +33,10 @@ def describe(
 ) -> LunFacts:
     """`active_gateway` reads the LUN's shared state, which decides between conflicting reports."""
     paths = [_path(record.iqn, lun.lun, entry, targets) for entry in record.gateways]
+    volume = "/" + lun.volume.removeprefix("/")
+    if record.floating:
+        _follow_address(record, paths, targets)
+        return LunFacts(volume=volume, paths=paths, floating=record.floating)
     active = [path for path in paths if path.state == ACTIVE]
     assumed = {path.gateway for path in active if not targets[path.gateway][record.iqn].luns}
     if (len(active) > 1 or assumed) and not lun.read_only:
@@ -47,7 +52,28 @@ def describe(
         for path in (path for path in paths if path.state == ACTIVE):
             path.state = DOWN
             path.problem = f"{STRANDS}{host} (logged in at {gateway}){others}"
-    return LunFacts(volume="/" + lun.volume.removeprefix("/"), paths=paths)
+    return LunFacts(volume=volume, paths=paths)
+
+
+def holders(record: ExportRecord, targets: Targets) -> list[str]:
+    """The gateways that have the floating address. A dead one's last report still claims it, so
+    an earlier holder counts only if one of the two has seen the other with the address."""
+    found = {g.gateway: targets.get(g.gateway, {}).get(record.iqn) for g in record.gateways}
+    held = {name: one for name, one in found.items() if one is not None and one.HasField("held_s")}
+    rivals = {n for name, one in held.items() if one.rival in held for n in (name, one.rival)}
+    return sorted(rivals) or sorted(held, key=lambda name: held[name].held_s)[:1]
+
+
+def _follow_address(record: ExportRecord, paths: list[LunFacts.Path], targets: Targets) -> None:
+    """The holder serves, because a login activates its LUN."""
+    names = holders(record, targets)
+    for path in (path for path in paths if path.state != DOWN):
+        if path.gateway not in names:
+            path.state = STANDBY
+        elif others := [name for name in names if name != path.gateway]:
+            path.state, path.problem = DOWN, SHARES + ", ".join(others)
+        else:
+            path.state = ACTIVE
 
 
 def _stranded(iqn: str, paths: list[LunFacts.Path], targets: Targets) -> dict[str, str]:

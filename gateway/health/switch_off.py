@@ -112,6 +112,8 @@ def _of_exports(survey: Survey, stopping: set[str]) -> Iterator[Obstacle]:
                 single.append(lun.volume)
             elif up <= own:
                 down.append(lun.volume)
+            elif record.floating:
+                continue  # its hosts follow the address
             elif max(hosts.get(one, 0) for one in own) > sum(hosts[one] for one in up - own):
                 unused.append(lun.volume)
     if single:

@@ -11,9 +11,10 @@ import contextlib
 import errno
 import fcntl
 import ipaddress
+import re
 import socket
 import struct
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from pathlib import Path
 
 from gateway.iscsi import rules
@@ -27,16 +28,38 @@ _UNSTABLE = 0x01 | 0x08 | 0x20 | 0x40
 """The flags of a temporary, duplicate, deprecated or tentative IPv6 address."""
 
 
-def of_this_machine() -> list[tuple[str, str]]:
+def of_this_machine(omitted: Container[str] = ()) -> list[tuple[str, str]]:
     """Each address with its interface, if that has a link. IPv4 is first, and loopback last."""
     found = []
     with contextlib.suppress(OSError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         for packed, interface in (*_ipv4(sock), *_ipv6(_UNSTABLE)):
             address = ipaddress.ip_address(packed)
-            if not address.is_link_local and _has_link(sock, interface):
+            is_wanted = not address.is_link_local and str(address) not in omitted
+            if is_wanted and _has_link(sock, interface):
                 found.append((address, interface.decode(errors="replace")))
     found.sort(key=lambda one: (one[0].is_loopback, one[0].version))
     return [(str(address), interface) for address, interface in found[:ADDRESSES_MAX]]
+
+
+def assigned() -> set[str]:
+    """All addresses of the interfaces that have a link."""
+    with contextlib.suppress(OSError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
+        found = (*_ipv4(sock), *_ipv6(0))
+        return {str(ipaddress.ip_address(ip)) for ip, name in found if _has_link(sock, name)}
+    return set()
+
+
+def connections(ip: str, port: int) -> list[str]:
+    """The other ends of the established TCP connections to an address of this machine, sorted."""
+    address, found = ipaddress.ip_address(ip), []
+    words = struct.Struct(f"{len(address.packed) // 4}I")
+    local = "".join(f"{word:08X}" for word in words.unpack(address.packed)) + f":{port:04X}"
+    with contextlib.suppress(OSError):
+        table = Path("/proc/net/tcp" if address.version == 4 else "/proc/net/tcp6").read_text()
+        for peer, peer_port in re.findall(rf": {local} (\w+):(\w+) 01 ", table):
+            packed = words.pack(*(int(word, 16) for word in re.findall(".{8}", peer)))
+            found.append(rules.format_portal(str(ipaddress.ip_address(packed)), int(peer_port, 16)))
+    return sorted(found)
 
 
 def prefix_bits(ip: str, interface: str) -> int | None:

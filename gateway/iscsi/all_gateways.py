@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import ipaddress
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from gateway.errors import InvalidArgumentError, UnavailableError
 from gateway.iscsi import rules
@@ -33,6 +33,9 @@ class Choice:
     network: str
     portals: dict[str, tuple[str, ...]]
     omitted: tuple[Omitted, ...]
+    floating: str = ""
+    addresses: dict[str, str] = field(default_factory=dict)
+    """With a floating address: the own addresses of all the target's gateways."""
 
 
 def parse_network(text: str) -> Network:
@@ -50,7 +53,7 @@ def _addresses(records: Iterable[ExportRecord]) -> set[str]:
     return rules.machine_addresses(p for r in records for g in r.gateways for p in g.portals)
 
 
-def _interfaces(report: GatewayReport) -> list[Interface]:
+def interfaces_of(report: GatewayReport) -> list[Interface]:
     """A gateway of an earlier release reports no prefix, but can be in another's subnet."""
     found = (
         ipaddress.ip_interface(f"{one.ip}/{one.prefix_bits}" if one.prefix_bits else one.ip)
@@ -71,7 +74,7 @@ class Gateways:
     ) -> None:
         self._used, self._preferred = _addresses(records), set(preferred)
         self._running = {
-            report.gateway: sorted(_interfaces(report), key=lambda a: str(a.ip) not in self._used)
+            report.gateway: sorted(interfaces_of(report), key=lambda a: str(a.ip) not in self._used)
             for report in sorted(running, key=lambda report: report.gateway)
         }
         self._stopped = sorted(stopped)

@@ -106,11 +106,11 @@ async def serve(folder: Path, answer: Answer) -> asyncio.Server:
         os.umask(old)
 
 
-def ask(folder: Path, **request: Any) -> dict[str, Any]:
+def ask(folder: Path, timeout_s: float | None = None, /, **request: Any) -> dict[str, Any]:
     """Asks the gateway that runs in a folder. Raises UnavailableError when none does."""
     path = folder / SOCKET
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as sock:
-        sock.settimeout(TIMEOUT_S)
+        sock.settimeout(timeout_s or TIMEOUT_S)
         try:
             sock.connect(str(path))
             sock.sendall(json.dumps(request).encode() + b"\n")

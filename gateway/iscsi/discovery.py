@@ -23,12 +23,15 @@ def text(exports: Iterable[ExportRecord], gateway: str) -> str:
     """The file's text, for the gateway of this name."""
     lines = []
     for record in exports:
-        portals = [line for entry in record.gateways for line in _portals(entry, gateway)]
+        entries = [*record.gateways]
+        if record.floating:  # one port, whichever gateway serves it
+            entries = [entry for entry in entries if entry.gateway == gateway] or entries[:1]
+        portals = [line for entry in entries for line in _portals(entry, gateway)]
         if portals and record.luns:
             lines.append(f"target {record.iqn}")
             lines += [
                 f"{'group' if entry.gateway == gateway else 'peer'} {entry.group} {entry.gateway}"
-                for entry in record.gateways
+                for entry in entries
             ]
             if record.discovery_chap:
                 lines.append(f"chap {record.chap_user}")

@@ -4,13 +4,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 from gateway.base.session import Session
 from gateway.client._requests import get_former_export
 from gateway.errors import BusyError, ExistsError, NotFoundError
 from gateway.images.block_size import detect_unrecorded
-from gateway.iscsi import records, rules
+from gateway.iscsi import floating, records, rules
 from gateway.iscsi.all_gateways import Choice
 from gateway.iscsi.records import Change, Surroundings
 from gateway.proto import export_pb2 as ex
@@ -34,6 +34,9 @@ class Recorded:
     lun_reused: bool = False
     detected_block_size: int | None = None
     choice: Choice | None = None
+    floating: str = ""
+    before: ExportRecord = field(default_factory=ExportRecord, repr=False)
+    """The record before the change, with its secrets. Without LUNs if there was none."""
 
 
 def list_exports(session: Session) -> tuple[int, Sequence[ex.ExportEntry]]:
@@ -79,10 +82,12 @@ def put_change(
     around: Surroundings | None = None,
     if_revision: int | None = None,
     choose_gateways: Callable[[ExportRecord], Choice] | None = None,
+    check: Callable[[ExportRecord, ExportRecord], None] = lambda _old, _new: None,
 ) -> Recorded:
     """Records a change. A new export takes omitted settings from the volume's last one.
 
-    `choose_gateways` adds gateways to the target in the same change.
+    `choose_gateways` adds gateways to the target in the same change. `check` may refuse the step
+    from the old record to the new one.
     """
     wanted, around = change, around or Surroundings()
     for attempt in range(CHANGE_TRIES):
@@ -116,20 +121,25 @@ def put_change(
             record, former.iqn = former, record.iqn
             del record.luns[:]
         others = [other for other in shown if other.iqn != record.iqn]
-        new, choice = record, choose_gateways(record) if choose_gateways else None
+        choice = choose_gateways(record) if choose_gateways else None
         if choice is None:
             change = replace(change, gateway=records.choose_gateway(record, change, around))
-        for name, portals in choice.portals.items() if choice else ():
-            path = replace(change, gateway=name, portals=portals, allow_remote=True)
-            new = records.changed(new, path, others)
-        new = records.changed(new, change, others)
+        new = records.changed(_with_gateways(record, choice, change, others), change, others)
         names = [entry.gateway for entry in new.gateways]
         gateway = change.gateway or next((n for n in names if n == around.local), names[0])
         number = next(lun.lun for lun in new.luns if lun.volume == change.volume)
         if full is not None and new == record:
             return Recorded(
-                record.iqn, revision, changed=False, lun=number, gateway=gateway, choice=choice
+                record.iqn,
+                revision,
+                changed=False,
+                lun=number,
+                gateway=gateway,
+                choice=choice,
+                floating=new.floating,
             )
+        before = full.record if full is not None else ExportRecord()
+        check(before, new)
         automatic = change.lun is None and records.find([record], change.volume) is None
         try:
             expected = full.revision if full else 0
@@ -145,11 +155,32 @@ def put_change(
                 lun_reused=reused,
                 detected_block_size=detected,
                 choice=choice,
+                floating=new.floating,
+                before=before,
             )
         except BusyError:
             if attempt + 1 == CHANGE_TRIES:
                 raise
     raise AssertionError("the loop returns or raises")
+
+
+def _with_gateways(
+    record: ExportRecord, choice: Choice | None, change: Change, others: Sequence[ExportRecord]
+) -> ExportRecord:
+    if choice and choice.floating:
+        return floating.applied(record, choice)
+    for name, portals in choice.portals.items() if choice else ():
+        path = replace(change, gateway=name, portals=portals, allow_remote=True)
+        record = records.changed(record, path, others)
+    return record
+
+
+def undo(session: Session, done: Recorded) -> None:
+    """Restores the record. Raises BusyError if another client has changed it since."""
+    if done.before.luns:
+        _put(session, done.before, done.revision)
+    else:
+        _delete(session, done.iqn, done.revision)
 
 
 def remove_export(

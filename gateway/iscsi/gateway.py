@@ -31,6 +31,8 @@ from gateway.errors import (
     reason_of,
 )
 from gateway.iscsi import activation, addresses, control, discovery, metrics, records, space
+from gateway.iscsi.claims import Claims
+from gateway.iscsi.holder import Holder
 from gateway.iscsi.launch import metrics_endpoint
 from gateway.iscsi.logins import Logins
 from gateway.iscsi.placement import Placement
@@ -80,7 +82,12 @@ class Gateway:
         self._page_address = page_address
         self._records: dict[str, tuple[int, ExportRecord]] = {}
         self._targets: dict[str, Target] = {}
-        self._portals = Portals()
+        self._fixed: dict[str, Target] = {}
+        """Those without a floating address."""
+        self._poke = asyncio.Event()
+        self._holder = Holder(client, access.gateway, self._targets, self._poke.set)
+        self._claims = Claims(self._targets, self._holder.holds, self._is_inconsistent)
+        self._portals = Portals(self._claims.await_luns)
         self._logins = Logins(self._targets)
         self._problems: dict[str, str] = {}
         self._lost: dict[str, str] = {}
@@ -92,7 +99,6 @@ class Gateway:
         self._revision: int | None = None
         self._done = -1  # the revision that was acted upon
         self._told = asyncio.Condition()
-        self._poke = asyncio.Event()
         self._cleanup = contextlib.AsyncExitStack()
 
     async def start(self) -> None:
@@ -101,17 +107,21 @@ class Gateway:
         self._cleanup.callback(server.close)
         self._page.add("gateway", self._describe_targets)
         self._cleanup.push_async_callback(self._logins.stop)
-        placement = Placement(self._client, self.access.gateway, self._targets)
+        placement = Placement(self._client, self.access.gateway, self._fixed)
         for work, name in (
             (self._follow(), "the export watcher"),
-            (activation.keep_active(self._client, self._targets), "the activation of LUNs"),
+            (activation.keep_active(self._client, self._fixed), "the activation of LUNs"),
             (placement.run(), "the placement of LUNs"),
+            (self._holder.watch_machine(), "the watcher of floating addresses"),
+            (self._holder.watch_peers(), "the watcher of other gateways"),
+            (self._claims.run(), "the takeover of LUNs at floating addresses"),
             (space.keep_reporting(self._client, self._targets, self._known), "the space reports"),
         ):
             self._cleanup.push_async_callback(background.stop, background.start(work, name))
 
     async def stop(self) -> None:
         """Ends all targets."""
+        await self._holder.release()
         await self._cleanup.aclose()
         await asyncio.gather(*(target.stop() for target in self._targets.values()))
         self._targets.clear()
@@ -156,7 +166,7 @@ class Gateway:
         mine = next(g for g in record.gateways if g.gateway == self.access.gateway)
         target = self._targets.get(iqn)
         reason = self._problems.get(iqn) or (target.reason if target else None)
-        states = target.states() if target else {}
+        states = target.reported_states() if target else {}
         kept_out = target.kept_out() if target else {}
         sessions: list[dict[str, Any]] | None = None
         if target is not None:
@@ -203,6 +213,8 @@ class Gateway:
                     target.try_now()
                 await self.settled(int(request.get("revision", 0)), iqn=str(request.get("iqn", "")))
                 return await self.status()
+            case "floating":
+                return self._holder.answer_portal(request)
             case "take":
                 return await self._take(str(request.get("volume")))
         return {"error": "unknown request"}
@@ -210,6 +222,9 @@ class Gateway:
     async def _take(self, volume: str) -> Mapping[str, Any]:
         for iqn, target in self._targets.items():
             if any(lun.volume == volume for lun in target.wanted.luns):
+                if (ip := target.wanted.floating) and not self._holder.holds(ip):
+                    reason = f"this machine does not have the floating address {ip}"
+                    return {"iqn": iqn, "reason": reason}
                 return {"iqn": iqn, "reason": await target.take(volume, TAKE_S)}
         return {"iqn": None, "reason": None}
 
@@ -262,6 +277,8 @@ class Gateway:
                     full = await self._client.get_export(iqn)
                     mine[iqn] = (full.revision, full.record)
             self._records = mine
+            others = [entry.record for entry in entries if entry.record.iqn not in mine]
+            self._holder.follow([*(record for _, record in mine.values()), *others])
         self._revision = revision
 
     def _tell_targets(self, exports: Iterable[ExportRecord]) -> None:
@@ -298,7 +315,13 @@ class Gateway:
         targets = self._targets.values()
         unreachable = addresses.unreachable({p for t in targets for p in t.wanted.portals})
         for target in targets:
-            target.set_unreachable(unreachable)
+            if ip := target.wanted.floating:
+                problem = self._holder.problem(ip)
+                target.set_unreachable(
+                    dict.fromkeys(target.wanted.portals, problem) if problem else {}
+                )
+            else:
+                target.set_unreachable(unreachable)
 
     def _report(self) -> GatewayReport:
         """How the targets are served, for those who ask at other gateways."""
@@ -306,7 +329,7 @@ class Gateway:
         report.installation.CopyFrom(installation.THIS.describe())
         report.revision = max(self._done, 0)
         report.withdrawing = max(self._leaving.values(), default=0)
-        for ip, interface in addresses.of_this_machine():
+        for ip, interface in addresses.of_this_machine(omitted=self._holder.addresses):
             bits = addresses.prefix_bits(ip, interface)
             report.addresses.add(ip=ip, interface=interface, prefix_bits=bits)
         for iqn in self._records:
@@ -317,10 +340,14 @@ class Gateway:
                 entry.serving, entry.changing = target.serves, not target.enforces
                 entry.open_portals = target.open_portals
                 entry.recent_hosts = len(target.hosts.recent())
-                for number, state in target.states().items():
+                for number, state in target.reported_states().items():
                     entry.luns.add(lun=number, state=state)
+        self._holder.add_to(report)
         self._logins.add_to(report)
         return report
+
+    def _is_inconsistent(self, volume: str) -> bool:
+        return volume in self._volumes and self._volumes[volume].partial_rollback
 
     def _known(self) -> Mapping[str, Volume]:
         """The exported volumes, unless the MDS is down or belongs to another cluster."""
@@ -387,6 +414,8 @@ class Gateway:
                 self._targets[iqn] = target
                 tgtd = metrics_endpoint(target.folder)
                 self._page.add(f"target {iqn}", partial(fetch, tgtd), target=iqn)
+        self._fixed.clear()
+        self._fixed.update((iqn, t) for iqn, t in self._targets.items() if not t.wanted.floating)
 
     async def _end(self, iqn: str) -> None:
         self._page.remove(f"target {iqn}")

@@ -13,15 +13,17 @@ from gateway.iscsi import rules
 
 PAUSE_S = 0.1
 """How long a socket is ignored when the process has no descriptor left."""
+_IP_FREEBIND = 15
 
 
-def _bind(portal: str, *, any_port: bool = False) -> socket.socket:
+def _bind(portal: str, *, is_floating: bool, any_port: bool = False) -> socket.socket:
     host, port = rules.parse_portal(portal)
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
         with contextlib.ExitStack() as stack:
             bound = stack.enter_context(socket.socket(family))
             bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            bound.setsockopt(socket.SOL_IP, _IP_FREEBIND, is_floating)
             if family == socket.AF_INET6:
                 bound.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
             bound.bind(socket.getaddrinfo(host, 0 if any_port else port, family)[0][4])
@@ -42,16 +44,22 @@ def _cannot_listen(portal: str, error: OSError) -> BusyError:
 
 class Listeners:
     """A wildcard portal's socket also serves the other portals of its port, because the kernel
-    allows no second one. `on_connection` gets each new connection, which does not block."""
+    allows no second one. `on_connection` gets each new connection, which does not block. A
+    floating portal listens also while another machine has its address."""
 
-    def __init__(self, on_connection: Callable[[socket.socket], None]) -> None:
+    def __init__(
+        self,
+        on_connection: Callable[[socket.socket], None],
+        is_floating: Callable[[str], bool] = lambda _: False,
+    ) -> None:
         self._on_connection = on_connection
+        self._is_floating = is_floating
         self._sockets: dict[str, socket.socket] = {}
 
     def check(self, portal: str) -> None:
         """Raises BusyError if another process has the portal, or it is not this machine's."""
         is_ours = portal in self._sockets or bool(self._conflicting(portal))
-        _bind(portal, any_port=is_ours).close()
+        _bind(portal, is_floating=self._is_floating(portal), any_port=is_ours).close()
 
     def set(self, portals: Set[str]) -> dict[str, BusyError]:
         """Listens at exactly these portals, and returns those at which that fails. `[::]` serves
@@ -79,7 +87,7 @@ class Listeners:
         return [one for one in family if rules.overlap(portal, one)]
 
     def _listen(self, portal: str) -> None:
-        bound = _bind(portal)
+        bound = _bind(portal, is_floating=self._is_floating(portal))
         try:
             bound.listen(socket.SOMAXCONN)
         except OSError as error:

@@ -14,8 +14,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import TypeAlias
 
-# What is negotiated with initiators. tgtd sends segments as long as the initiator takes.
-# The module's iscsi/negotiation.c declares MaxRecvDataSegmentLength, and has each key's default.
+# What is negotiated with initiators. The module's iscsi/negotiation.c declares
+# MaxRecvDataSegmentLength, has each key's default, and needs a MaxBurstLength of at least 256 KiB.
 PARAMETERS: Mapping[str, str] = {
     "FirstBurstLength": "262144",
     "MaxBurstLength": "1048576",
@@ -62,6 +62,8 @@ class Wanted:
     mutual: Account | None = None
     portals: frozenset[str] = frozenset()
     discovery_chap: bool = False
+    floating: str = ""
+    """The floating IP address, if that is the portal's."""
 
 
 @dataclass(frozen=True)

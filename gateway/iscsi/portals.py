@@ -9,6 +9,7 @@ import re
 import socket
 import time
 from collections import Counter
+from collections.abc import Awaitable, Callable
 from typing import Protocol
 
 from gateway.daemon import background
@@ -33,10 +34,12 @@ class Member(Protocol):
 
 
 class Portals:
-    """A portal listens while at least one target has opened it."""
+    """A portal listens while at least one target has opened it. A login to a target with a floating
+    address waits for `await_luns`, which gets the target's name."""
 
-    def __init__(self) -> None:
-        self._listeners = Listeners(self._begin)
+    def __init__(self, await_luns: Callable[[str], Awaitable[None]] | None = None) -> None:
+        self._listeners = Listeners(self._begin, self._is_floating)
+        self._await_luns = await_luns
         self._members: dict[Member, dict[str, Handover]] = {}
         self._waiting: dict[asyncio.Task[None], str] = {}
         """The initiators' addresses, oldest first."""
@@ -69,6 +72,9 @@ class Portals:
             del opened[one]
         self._listeners.set(self._open())
 
+    def _is_floating(self, portal: str) -> bool:
+        return any(one.wanted.floating and portal in one.wanted.portals for one in self._members)
+
     def _open(self) -> set[str]:
         return {portal for opened in self._members.values() for portal in opened}
 
@@ -99,6 +105,8 @@ class Portals:
                 else:
                     name = request.keys.get("TargetName", "").lower()
                     named = [one for one in self._members if one.wanted.iqn == name]
+                    if self._await_luns and any(one.wanted.floating for one in _at(portal, named)):
+                        await self._await_luns(name)
                     # Any tgtd refuses a name that is not its own, and logs that.
                     targets = _at(portal, named) or _at(portal, list(self._members))
                     await self._hand_over(login, request, portal, targets, {})

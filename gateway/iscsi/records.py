@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 
 from gateway.errors import ConfigError, ExistsError, InvalidArgumentError, NotFoundError
-from gateway.iscsi import rules
+from gateway.iscsi import floating, rules
 from gateway.iscsi.plan import GUARD, Account, Lun, Wanted
 from gateway.proto.iscsi_pb2 import ExportLun, ExportRecord, GatewayPortals
 
@@ -216,6 +216,7 @@ def _set_gateway(
     record: ExportRecord, name: str, change: Change, others: Sequence[ExportRecord]
 ) -> None:
     rules.check_gateway(name)
+    floating.check_fixed(record, change.portals or (), others)
     mine = next((g for g in record.gateways if g.gateway == name), None)
     groups = {g.group: g.gateway for g in record.gateways if g is not mine}
     group = change.group
@@ -374,12 +375,12 @@ def wanted(record: ExportRecord, access: Access) -> Wanted | None:
         return None
     check_access(record)
     rules.check_target_name(record.iqn)
-    several = len(record.gateways) > 1
+    several = len(record.gateways) > 1 or record.floating
     luns = frozenset(
         Lun(
             number=lun.lun,
             volume=check_volume(lun.volume),
-            options=_options(lun, mine, access),
+            options=_options(lun, mine, access) + (";floating=yes" if record.floating else ""),
             # Of several gateways one has the volume, and a restart of another does not take it.
             at_open="standby=yes" if several else "",
             uuid=lun.uuid.hex(),
@@ -396,6 +397,7 @@ def wanted(record: ExportRecord, access: Access) -> Wanted | None:
         mutual=_account(record.mutual_user, record.mutual_secret),
         portals=frozenset(rules.check_portal(portal) for portal in mine.portals),
         discovery_chap=record.discovery_chap,
+        floating=floating.ip_of(record),
     )
 
 

@@ -104,6 +104,8 @@ class Target:
         """The last logins that were refused: when, by whom, why."""
         self.hosts = Presence()
         self._unreachable: Mapping[str, str] = {}
+        self.withheld: Mapping[str, str] = {}
+        """With a floating address: the volumes that hosts wait for in vain, each with a reason."""
         self._supervisor = Supervisor(
             f"tgtd of {wanted.iqn}",
             launch=self._launch,
@@ -140,6 +142,7 @@ class Target:
             for number, lun in sorted(self._luns.items())
             if lun.state == luns.UNAVAILABLE
         ]
+        reasons += [f"LUN {n} cannot be served: {why}" for n, why in self._withheld().items()]
         reasons += self._lost_portals()
         is_ready = all(lun.is_ready for lun in self._luns.values())
         waiting = None if is_ready and self._wanted.portals <= self._present.portals else "starting"
@@ -174,10 +177,19 @@ class Target:
         """The state of each LUN. A tgtd that has exited or hangs has none."""
         return {} if self._failure else {n: lun.state for n, lun in self._luns.items()}
 
-    def standby(self) -> list[str]:
-        """The volumes of the LUNs that are on standby."""
+    def reported_states(self) -> dict[int, str]:
+        """As `states`, but a withheld LUN is unavailable."""
+        return self.states() | dict.fromkeys(self._withheld(), luns.UNAVAILABLE)
+
+    def _withheld(self) -> dict[int, str]:
+        waiting = self.standby().items()
+        found = {volume: number for volume, number in waiting if volume in self.withheld}
+        return {n: self.withheld[volume] or self._luns[n].reason for volume, n in found.items()}
+
+    def standby(self) -> dict[str, int]:
+        """The volumes and numbers of the LUNs that are on standby."""
         states, found = self.states(), self._present.luns & self._wanted.luns
-        return [lun.volume for lun in found if states.get(lun.number) == luns.STANDBY]
+        return {u.volume: u.number for u in found if states.get(u.number) == luns.STANDBY}
 
     def kept_out(self) -> dict[int, str]:
         """The LUNs of an export's only gateway that are on standby, and why."""

@@ -230,6 +230,9 @@ def _catches_up(status: Status) -> bool:
 
 
 def _hosts(found: Survey, services: list[ServiceId]) -> dict[str, int]:
-    """The number of hosts of each target in use, on the gateways among these services."""
+    """The number of hosts of each target in use, on the gateways among these services. Those of a
+    floating address do not return."""
     gateways = (one for one in found.gateways if ("iscsi", one.gateway) in services)
-    return {t.iqn: t.recent_hosts for one in gateways for t in one.targets if t.recent_hosts}
+    floating = {one.iqn for one in found.exports if one.floating}
+    targets = (t for one in gateways for t in one.targets if t.iqn not in floating)
+    return {t.iqn: t.recent_hosts for t in targets if t.recent_hosts}

@@ -1,0 +1,191 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""A gateway's part in its floating addresses: it tells copygate-portal which addresses to compete
+for and how well it could serve them, and reports which ones this machine holds (decision 106)."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import time
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from gateway.client.mds import MdsClient
+from gateway.errors import CopygateError
+from gateway.iscsi import addresses, floating, luns, rules
+from gateway.iscsi.peers import Peers
+from gateway.iscsi.target import Target
+from gateway.proto.export_pb2 import GatewayReport
+from gateway.proto.iscsi_pb2 import ExportRecord
+
+log = logging.getLogger("gateway.iscsi")
+
+LOOK_S = 0.5
+PEERS_S = 2.0
+UNIT_SILENCE_S = 5.0
+RELEASE_S = 3.0
+REPORTED_MAX = 1024
+"""Connections in one report."""
+NO_UNIT = "copygate-portal is not running; start it with: systemctl start copygate-portal"
+_RANKS = 24
+
+
+def priority(usable: Sequence[bool], rank: int, *, holds: bool, has_hosts: bool) -> int:
+    """The VRRP priority, from whether each LUN is usable. `rank` is from 1 to _RANKS.
+
+    Each criterion outweighs all later ones. So the holder keeps the address until another gateway
+    is healthier, also when the whole cluster is down. Of two holders, the one with hosts remains.
+    """
+    health = any(usable) + all(usable)
+    return rank + (_RANKS + 1) * (3 * health + holds + (holds and has_hosts))
+
+
+def _usable(target: Target) -> list[bool]:
+    states = target.states() if target.open_portals else {}
+    return [states.get(u.number, luns.UNAVAILABLE) != luns.UNAVAILABLE for u in target.wanted.luns]
+
+
+@dataclass(slots=True)
+class _Address:
+    peers: Peers
+    members: dict[str, str] = field(default_factory=dict)
+    exports: dict[str, set[str]] = field(default_factory=dict)
+    """The gateways of each target."""
+    knows_peers: bool = False
+    held_since_s: float | None = None
+    hosts: list[str] = field(default_factory=list)
+
+
+class Holder:
+    """`on_change` is called when the gateway's report has news."""
+
+    def __init__(
+        self,
+        client: MdsClient,
+        gateway: str,
+        targets: Mapping[str, Target],
+        on_change: Callable[[], None],
+    ) -> None:
+        self._client = client
+        self._gateway = gateway
+        self._targets = targets
+        self._on_change = on_change
+        self.addresses: dict[str, _Address] = {}
+        self._unit_heard_s = time.monotonic()
+        self._unit_problem = ""
+        self._problems: Mapping[str, str] = {}
+        self._is_releasing = False
+
+    def follow(self, records: Sequence[ExportRecord]) -> None:
+        """Takes all exports."""
+        before, self.addresses = self.addresses, {}
+        for ip in {*map(floating.ip_of, records)} - {""}:
+            address = self.addresses[ip] = before.get(ip) or _Address(Peers(ip))
+            sharing = sorted((r for r in records if floating.ip_of(r) == ip), key=lambda r: r.iqn)
+            address.members = floating.members(sharing, ip)
+            address.exports = {r.iqn: {g.gateway for g in r.gateways} for r in sharing}
+
+    @staticmethod
+    def holds(ip: str) -> bool:
+        return bool(ip) and ip in addresses.assigned()
+
+    def problem(self, ip: str) -> str:
+        """Why this machine cannot hold the address, or an empty text."""
+        if (address := self.addresses.get(ip)) is None:
+            return ""
+        if (own := address.members.get(self._gateway)) is None:
+            lacking = min(n for n, names in address.exports.items() if self._gateway not in names)
+            return f"{lacking} shares the address, but lacks this gateway; repeat its --floating"
+        lost = addresses.unreachable([rules.format_portal(own, rules.DEFAULT_PORT)])
+        found = (self._of_unit(), *(f"{own}: {why}" for why in lost.values()))
+        return next(filter(None, found), self._problems.get(ip, ""))
+
+    def _of_unit(self) -> str:
+        is_silent = time.monotonic() > self._unit_heard_s + UNIT_SILENCE_S
+        return NO_UNIT if is_silent else self._unit_problem
+
+    def answer_portal(self, request: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Takes the problems of copygate-portal, and returns its work (vrrp/offer.py)."""
+        before = self._of_unit(), self._problems
+        self._unit_heard_s = time.monotonic()
+        self._unit_problem, self._problems = request["problem"], request["problems"]
+        if before != (self._unit_problem, self._problems):
+            self._on_change()
+        self._look(addresses.assigned() if self.addresses else set())
+        mine = {ip: a for ip, a in self.addresses.items() if self._gateway in a.members}
+        return {"offers": [self._offer(ip, a) for ip, a in mine.items() if a.knows_peers]}
+
+    def _offer(self, ip: str, address: _Address) -> dict[str, Any]:
+        targets = (one for one in self._targets.values() if one.wanted.floating == ip)
+        usable = [is_usable for one in targets for is_usable in _usable(one)]
+        names, since_s, now_s = [*address.members], address.held_since_s, time.monotonic()
+        # Consecutive addresses prefer different gateways.
+        place = (names.index(self._gateway) + floating.router_id(ip)) % len(names)
+        rank = _RANKS - place * (_RANKS // len(names))
+        own = priority(usable, rank, holds=since_s is not None, has_hosts=bool(address.hosts))
+        stale = set() if since_s is None else address.peers.to_reset(since_s, now_s)
+        return {
+            "ip": ip,
+            "source": address.members[self._gateway],
+            "peers": [address.members[name] for name in names if name != self._gateway],
+            "priority": 0 if self._is_releasing else own,
+            "peer_holds": address.peers.has_holder,
+            "held_s": None if since_s is None else now_s - since_s,
+            "stale": sorted(stale.difference(address.hosts)),
+        }
+
+    async def release(self) -> None:
+        """Passes the addresses on. A host that lost its connection first would find the portal
+        closed, and wait for seconds before its next attempt."""
+        self._is_releasing = True
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(RELEASE_S):
+                while any(map(self.holds, self.addresses)):  # noqa: ASYNC110
+                    await asyncio.sleep(0.05)
+
+    async def watch_machine(self) -> None:
+        """Runs until it is cancelled."""
+        while True:
+            await asyncio.sleep(LOOK_S)
+            self._look(addresses.assigned() if self.addresses else set())
+            for ip, address in self.addresses.items():
+                if address.held_since_s is not None or address.hosts:
+                    hosts = addresses.connections(ip, rules.DEFAULT_PORT)
+                    if hosts != address.hosts:
+                        address.hosts = hosts
+                        self._on_change()
+
+    def _look(self, assigned: set[str]) -> None:
+        for ip, address in self.addresses.items():
+            if (holds := ip in assigned) != (address.held_since_s is not None):
+                log.info("this machine %s the floating address %s", "has" if holds else "lost", ip)
+                address.held_since_s = time.monotonic() if holds else None
+                self._on_change()
+
+    async def watch_peers(self) -> None:
+        """Runs until it is cancelled."""
+        while True:
+            if is_member := any(self._gateway in one.members for one in self.addresses.values()):
+                with contextlib.suppress(CopygateError):
+                    self._hear(await self._client.list_gateways())
+            await asyncio.sleep(PEERS_S if is_member else LOOK_S)
+
+    def _hear(self, reports: Sequence[GatewayReport]) -> None:
+        for address in self.addresses.values():
+            address.knows_peers = True
+            for report in (one for one in reports if one.gateway != self._gateway):
+                address.peers.hear(report, address.exports, time.monotonic())
+
+    def add_to(self, report: GatewayReport) -> None:
+        report.floating.problem = self._of_unit()
+        now_s, room = time.monotonic(), REPORTED_MAX
+        for ip, address in self.addresses.items():
+            if hosts := address.hosts[:room]:
+                report.floating.connections.add(ip=ip, hosts=hosts)
+                room -= len(hosts)
+            if (since_s := address.held_since_s) is not None:
+                for entry in (one for one in report.targets if one.iqn in address.exports):
+                    entry.held_s = int(now_s - since_s)
+                    entry.rival = address.peers.rival(since_s, now_s) or ""
