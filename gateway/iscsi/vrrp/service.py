@@ -151,10 +151,10 @@ class Service:
         if not one.stale or time.monotonic() < address.reset_s + RESET_S:
             return
         address.reset_s, link = time.monotonic(), address.link
-        # Later requests could draw hosts away from a second holder.
-        is_new = one.ip.version == 4 and (one.held_s or 0) < ARP_S
+        # Two holders must not keep drawing the hosts away from each other.
+        announces = one.ip.version == 4 and ((one.held_s or 0) < ARP_S or not one.peer_holds)
         for host in {host for host, _ in one.stale}:
-            if is_new and link is not None and host in link.address.network:
+            if announces and link is not None and host in link.address.network:
                 with contextlib.suppress(OSError):  # the link has just gone down
                     packets.request_arp(one.ip, host, link)
         for host, port in one.stale:
