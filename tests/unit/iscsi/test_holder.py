@@ -1,0 +1,84 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Which gateway gets a floating address, and what it remembers of the others."""
+
+import itertools
+
+import pytest
+from gateway.proto.export_pb2 import GatewayReport
+
+from gateway.errors import InvalidArgumentError
+from gateway.iscsi.holder import priority
+from gateway.iscsi.peers import Peers
+from gateway.iscsi.vrrp import offer
+
+IP, HOST = "10.0.0.50", "10.0.0.9:50000"
+
+
+def test_health_outweighs_holding_which_outweighs_hosts_and_rank():
+    health = ([False, False], [True, False], [True, True])
+    roles = ((False, False), (True, False), (True, True))
+    ordered = [
+        priority(usable, rank, holds=holds, has_hosts=has_hosts)
+        for usable, (holds, has_hosts), rank in itertools.product(health, roles, (1, 24))
+    ]
+    assert ordered == sorted(set(ordered))
+    assert 0 < ordered[0] < ordered[-1] <= offer.PRIORITY_MAX
+
+
+def hear(peers, now_s, heard_s, *hosts, holds=True):
+    report = GatewayReport(gateway="g1", heard_ms_ago=int((now_s - heard_s) * 1000))
+    report.targets.add(iqn="t", serving=True, held_s=5 if holds else None)
+    report.floating.connections.add(ip=IP, hosts=hosts)
+    report.floating.connections.add(ip="10.0.0.51", hosts=["10.0.0.8:1"])
+    peers.hear(report, {"t"}, now_s)
+
+
+def test_connections_of_a_dead_holder_are_reset_however_late_the_address_arrives():
+    peers = Peers(IP)
+    hear(peers, 100, 99, HOST)
+    assert peers.to_reset(3600, 3601) == {HOST}  # a new MDS has no report of it
+    hear(peers, 3602, 99, HOST)
+    assert peers.to_reset(3600, 3609) == {HOST}
+    assert not peers.to_reset(3600, 3611)
+
+
+def test_connections_that_a_stopping_holder_has_dropped_are_remembered_for_a_while():
+    peers = Peers(IP)
+    hear(peers, 100, 99, HOST)
+    hear(peers, 102, 101, holds=False)
+    assert peers.to_reset(103, 103) == {HOST}
+    hear(peers, 140, 139, holds=False)
+    assert not peers.to_reset(141, 141)
+
+
+def test_winner_of_two_holders_resets_the_connections_of_the_other():
+    peers = Peers(IP)
+    hear(peers, 500, 499, HOST)
+    assert (peers.rival(100, 501), peers.to_reset(100, 501)) == ("g1", {HOST})
+    hear(peers, 502, 501, holds=False)
+    assert (peers.rival(100, 503), peers.to_reset(100, 503)) == (None, {HOST})
+
+
+def test_previous_holder_is_no_rival():
+    peers = Peers(IP)
+    hear(peers, 105, 101)
+    assert peers.rival(100, 105) is None
+    assert peers.rival(50, 105) == "g1"
+    assert peers.rival(50, 120) is None
+
+
+FIELDS = {"ip": "fd00::50", "source": "fd00::1", "peers": ["fd00::2"], "priority": 999}
+FIELDS |= {"peer_holds": False, "held_s": None, "stale": ["[fd00::9]:50000"]}
+
+
+@pytest.mark.parametrize(
+    "bad", [{"source": "10.0.0.1"}, {"peers": ["}\nnotify x"]}, {"stale": [""]}]
+)
+def test_portal_takes_only_addresses_of_one_family(bad):
+    with pytest.raises((ValueError, InvalidArgumentError)):
+        offer.parse(FIELDS | bad)
+
+
+def test_no_text_of_the_gateway_reaches_the_configuration():
+    found = offer.parse(FIELDS | {"ip": "fd00::50%\nnotify x", "peers": ["fd00::2%}"]})
+    assert (str(found.ip), str(found.peers[0]), found.priority) == ("fd00::50", "fd00::2", 254)
