@@ -22,7 +22,7 @@ declare -A packages=(
             groff-base zstd xz-utils bzip2 fdisk"
     [integration]="xfsprogs btrfs-progs nftables etcd-server etcd-client openssl prometheus postgresql
                    python3-swift systemd git rsync nbd-client ceph-common ceph-base ceph-mon ceph-osd chromium curl
-                   sg3-utils ceph-mgr mmdebstrap librbd-dev libnbd-dev"
+                   sg3-utils ceph-mgr mmdebstrap librbd-dev libnbd-dev keepalived"
     [fuzz]="clang libclang-rt-dev libcmocka-dev"
     [vm]="qemu-system-x86 qemu-block-extra linux-image-amd64 busybox-static file nbd-client iproute2 kmod
           socat e2fsprogs mmdebstrap ovmf mtools cryptsetup-bin nvme-cli
@@ -33,7 +33,8 @@ declare -A packages=(
     [image]="buildah mmdebstrap"
     [packages]="buildah curl mmdebstrap runc systemd-container"
     [bench]="zstd strace valgrind tgt libiscsi-dev iproute2 moosefs-master moosefs-chunkserver moosefs-client
-             ceph-common ceph-base ceph-mon ceph-osd tgt-rbd chromium"
+             ceph-common ceph-base ceph-mon ceph-osd tgt-rbd chromium
+             keepalived nftables etcd-server etcd-client"
 )
 
 # Debian's packages of these start a daemon of their own, at the usual port, and again at each boot. We run our
@@ -41,7 +42,7 @@ declare -A packages=(
 # somebody's, and not touched.
 declare -A service_of=([tgt]=tgt [etcd-server]=etcd [prometheus]=prometheus [postgresql]=postgresql
                        [moosefs-master]=moosefs-master [moosefs-chunkserver]=moosefs-chunkserver
-                       [ceph-common]=rbdmap [ceph-base]=ceph-crash [libvirt-daemon]=libvirtd
+                       [ceph-common]=rbdmap [ceph-base]=ceph-crash [libvirt-daemon]=libvirtd [keepalived]=keepalived
                        [ceph-mon]=ceph-mon.target [ceph-osd]=ceph-osd.target [ceph-mgr]=ceph-mgr.target)
 
 usage() {

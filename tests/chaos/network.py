@@ -19,7 +19,7 @@ import ctypes
 import os
 import sys
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import Any, TypeVar
@@ -36,7 +36,8 @@ T = TypeVar("T")
 
 _CLONE_NEWNET = 0x40000000
 _LIBC = ctypes.CDLL(None, use_errno=True)
-_SUBNET = "10.213.71"
+SUBNET, SUBNET6 = "10.213.71", "fd00:213:71:"
+_IFA_F_NODAD = 0x02
 _RELAY = "relay"
 
 
@@ -99,6 +100,22 @@ class Namespace:
 
         return self._in_thread(inside)
 
+    @contextlib.contextmanager
+    def entered(self) -> Iterator[None]:
+        """The calling thread is inside during the block. Threads that it starts there stay."""
+        with Path("/proc/thread-self/ns/net").open() as before:
+            setns(self._fd)
+            try:
+                yield
+            finally:
+                setns(before.fileno())
+
+    def renew(self) -> None:
+        """Becomes an empty namespace with the same path."""
+        new = self._in_thread(self._new)
+        os.dup2(new, self._fd, inheritable=False)
+        os.close(new)
+
     def links(self, function: Callable[[Any], T]) -> T:
         """Calls a function with pyroute2's IPRoute inside."""
 
@@ -129,7 +146,7 @@ class Network:
     def __init__(self, hosts: Sequence[str], folder: Path, *, seed: int = 0) -> None:
         self._folder = folder
         self._hosts = {name: Namespace() for name in hosts}
-        self._address = {name: f"{_SUBNET}.{10 + i}" for i, name in enumerate(hosts)}
+        self._address = {name: f"{SUBNET}.{10 + i}" for i, name in enumerate(hosts)}
         self._switch = Namespace()
         self._seed = seed
         self._cuts: set[tuple[str, str]] = set()
@@ -175,6 +192,34 @@ class Network:
         """Calls a function on a host."""
         return self._hosts[host].run(function)
 
+    def entered(self, host: str) -> contextlib.AbstractContextManager[None]:
+        """Puts the calling thread on a host during the block."""
+        return self._hosts[host].entered()
+
+    def add_ipv6(self, host: str) -> None:
+        """Gives a host an address in SUBNET6/64, which ends like its IPv4 address."""
+        address = f"{SUBNET6}:{self._address[host].rpartition('.')[2]}"
+        self._hosts[host].links(
+            lambda route: route.addr(
+                "add", index=_up(route, "eth0"), address=address, prefixlen=64, flags=_IFA_F_NODAD
+            )
+        )
+
+    def reboot(self, host: str) -> None:
+        """The host forgets its connections, neighbours and added addresses, without a word to
+        others. It keeps its hardware address and its cuts. Its processes must have ended."""
+        namespace = self._hosts[host]
+
+        def unplug(route: Any) -> str:
+            [link] = route.link("get", ifname="eth0")
+            route.link("del", index=link["index"])
+            return str(link.get_attr("IFLA_ADDRESS"))
+
+        hardware = namespace.links(unplug)
+        namespace.renew()
+        self._switch.links(lambda route: self._plug(route, host, address=hardware))
+        namespace.links(lambda route: self._build_host(route, host))
+
     def _build(self) -> None:
         self._switch.links(self._build_switch)
         for name, namespace in self._hosts.items():
@@ -184,11 +229,13 @@ class Network:
     def _build_switch(self, route: Any) -> None:
         _up(route, "lo")
         route.link("add", ifname="bridge", kind="bridge")
-        bridge = _up(route, "bridge")
-        for name, namespace in self._hosts.items():
-            peer = {"ifname": "eth0", "net_ns_fd": namespace.fd}
-            route.link("add", ifname=f"p-{name}", kind="veth", peer=peer)
-            route.link("set", index=_up(route, f"p-{name}"), master=bridge)
+        for name in self._hosts:
+            self._plug(route, name)
+
+    def _plug(self, route: Any, name: str, **settings: str) -> None:
+        peer = {"ifname": "eth0", "net_ns_fd": self._hosts[name].fd, **settings}
+        route.link("add", ifname=f"p-{name}", kind="veth", peer=peer)
+        route.link("set", index=_up(route, f"p-{name}"), master=_up(route, "bridge"))
 
     def _build_host(self, route: Any, name: str) -> None:
         _up(route, "lo")

@@ -1,0 +1,2 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Three iSCSI gateways that share floating addresses, and their hosts."""
