@@ -71,6 +71,7 @@ def await_holder(session: Session, volume: str, done: Recorded) -> tuple[ExportG
                 hint="choose an address that no device has; the export is as it was before",
             )
         is_settled = not any(reason in ("starting", "changing") for reason in reasons)
+        is_settled &= not (conflict and is_held)  # it has found the holder before its report
         can_hold = any(one.state in ("serving", "being set up") for one in paths)
         if (is_settled and (is_held or not can_hold)) or time.monotonic() > deadline:
             return paths

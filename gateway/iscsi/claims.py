@@ -26,7 +26,6 @@ WITHHELD_S = 10.0
 """A LUN that hosts have needed for this long is reported as unavailable."""
 FORGET_S = 20.0
 """Longer than the pause between a host's attempts to log in."""
-INCONSISTENT = "its rollback was interrupted"
 
 
 @dataclass(slots=True)
@@ -38,15 +37,9 @@ class _Claim:
 class Claims:
     """`holds` says whether this machine has an address."""
 
-    def __init__(
-        self,
-        targets: Mapping[str, Target],
-        holds: Callable[[str], bool],
-        is_inconsistent: Callable[[str], bool],
-    ) -> None:
+    def __init__(self, targets: Mapping[str, Target], holds: Callable[[str], bool]) -> None:
         self._targets = targets
         self._holds = holds
-        self._is_inconsistent = is_inconsistent
         self._claims: dict[str, _Claim] = {}
         """By volume."""
 
@@ -74,11 +67,7 @@ class Claims:
                 for volume, claim in self._claims.items()
                 if volume in standby and now_s < claim.last_s + FORGET_S
             }
-            withheld = {
-                volume: INCONSISTENT if self._is_inconsistent(volume) else ""
-                for volume, claim in self._claims.items()
-                if claim.last_s > claim.first_s + WITHHELD_S
-            }
+            withheld = {v for v, c in self._claims.items() if c.last_s > c.first_s + WITHHELD_S}
             for target in floating:
                 target.withheld = withheld
 
@@ -89,6 +78,5 @@ class Claims:
             claim = self._claims.get(volume, _Claim(now_s))
             if now_s >= claim.last_s + RETRY_S and self._holds(target.wanted.floating):
                 claim.last_s, self._claims[volume] = now_s, claim
-                if not self._is_inconsistent(volume):
-                    with contextlib.suppress(CopygateError):
-                        await target.take_if_free(volume)
+                with contextlib.suppress(CopygateError):
+                    await target.take_if_free(volume)

@@ -86,7 +86,7 @@ class Gateway:
         """Those without a floating address."""
         self._poke = asyncio.Event()
         self._holder = Holder(client, access.gateway, self._targets, self._poke.set)
-        self._claims = Claims(self._targets, self._holder.holds, self._is_inconsistent)
+        self._claims = Claims(self._targets, self._holder.holds)
         self._portals = Portals(self._claims.await_luns)
         self._logins = Logins(self._targets)
         self._problems: dict[str, str] = {}
@@ -329,7 +329,7 @@ class Gateway:
         report.installation.CopyFrom(installation.THIS.describe())
         report.revision = max(self._done, 0)
         report.withdrawing = max(self._leaving.values(), default=0)
-        for ip, interface in addresses.of_this_machine(omitted=self._holder.addresses):
+        for ip, interface in addresses.of_this_machine(omitted=self._holder.floating_ips()):
             bits = addresses.prefix_bits(ip, interface)
             report.addresses.add(ip=ip, interface=interface, prefix_bits=bits)
         for iqn in self._records:
@@ -345,9 +345,6 @@ class Gateway:
         self._holder.add_to(report)
         self._logins.add_to(report)
         return report
-
-    def _is_inconsistent(self, volume: str) -> bool:
-        return volume in self._volumes and self._volumes[volume].partial_rollback
 
     def _known(self) -> Mapping[str, Volume]:
         """The exported volumes, unless the MDS is down or belongs to another cluster."""

@@ -26,6 +26,7 @@ LOOK_S = 0.5
 PEERS_S = 2.0
 UNIT_SILENCE_S = 5.0
 RELEASE_S = 3.0
+REMOVAL_S = 15.0
 REPORTED_MAX = 1024
 """Connections in one report."""
 NO_UNIT = "copygate-portal is not running; start it with: systemctl start copygate-portal"
@@ -72,7 +73,9 @@ class Holder:
         self._gateway = gateway
         self._targets = targets
         self._on_change = on_change
-        self.addresses: dict[str, _Address] = {}
+        self._addresses: dict[str, _Address] = {}
+        self._removed_s: dict[str, float] = {}
+        """When each address that this machine may still have has left the records."""
         self._unit_heard_s = time.monotonic()
         self._unit_problem = ""
         self._problems: Mapping[str, str] = {}
@@ -80,12 +83,20 @@ class Holder:
 
     def follow(self, records: Sequence[ExportRecord]) -> None:
         """Takes all exports."""
-        before, self.addresses = self.addresses, {}
+        before, self._addresses = self._addresses, {}
         for ip in {*map(floating.ip_of, records)} - {""}:
-            address = self.addresses[ip] = before.get(ip) or _Address(Peers(ip))
+            address = self._addresses[ip] = before.get(ip) or _Address(Peers(ip))
             sharing = sorted((r for r in records if floating.ip_of(r) == ip), key=lambda r: r.iqn)
             address.members = floating.members(sharing, ip)
             address.exports = {r.iqn: {g.gateway for g in r.gateways} for r in sharing}
+
+        self._removed_s |= dict.fromkeys(before.keys() - self._addresses.keys(), time.monotonic())
+
+    def floating_ips(self) -> set[str]:
+        """The addresses that are not this machine's own, even if it has them."""
+        since_s = time.monotonic() - REMOVAL_S
+        self._removed_s = {ip: s for ip, s in self._removed_s.items() if s > since_s}
+        return {*self._addresses, *self._removed_s}
 
     @staticmethod
     def holds(ip: str) -> bool:
@@ -93,7 +104,7 @@ class Holder:
 
     def problem(self, ip: str) -> str:
         """Why this machine cannot hold the address, or an empty text."""
-        if (address := self.addresses.get(ip)) is None:
+        if (address := self._addresses.get(ip)) is None:
             return ""
         if (own := address.members.get(self._gateway)) is None:
             lacking = min(n for n, names in address.exports.items() if self._gateway not in names)
@@ -113,8 +124,8 @@ class Holder:
         self._unit_problem, self._problems = request["problem"], request["problems"]
         if before != (self._unit_problem, self._problems):
             self._on_change()
-        self._look(addresses.assigned() if self.addresses else set())
-        mine = {ip: a for ip, a in self.addresses.items() if self._gateway in a.members}
+        self._look(addresses.assigned() if self._addresses else set())
+        mine = {ip: a for ip, a in self._addresses.items() if self._gateway in a.members}
         return {"offers": [self._offer(ip, a) for ip, a in mine.items() if a.knows_peers]}
 
     def _offer(self, ip: str, address: _Address) -> dict[str, Any]:
@@ -142,15 +153,15 @@ class Holder:
         self._is_releasing = True
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(RELEASE_S):
-                while any(map(self.holds, self.addresses)):  # noqa: ASYNC110
+                while any(map(self.holds, self._addresses)):  # noqa: ASYNC110
                     await asyncio.sleep(0.05)
 
     async def watch_machine(self) -> None:
         """Runs until it is cancelled."""
         while True:
             await asyncio.sleep(LOOK_S)
-            self._look(addresses.assigned() if self.addresses else set())
-            for ip, address in self.addresses.items():
+            self._look(addresses.assigned() if self._addresses else set())
+            for ip, address in self._addresses.items():
                 if address.held_since_s is not None or address.hosts:
                     hosts = addresses.connections(ip, rules.DEFAULT_PORT)
                     if hosts != address.hosts:
@@ -158,7 +169,7 @@ class Holder:
                         self._on_change()
 
     def _look(self, assigned: set[str]) -> None:
-        for ip, address in self.addresses.items():
+        for ip, address in self._addresses.items():
             if (holds := ip in assigned) != (address.held_since_s is not None):
                 log.info("this machine %s the floating address %s", "has" if holds else "lost", ip)
                 address.held_since_s = time.monotonic() if holds else None
@@ -167,13 +178,13 @@ class Holder:
     async def watch_peers(self) -> None:
         """Runs until it is cancelled."""
         while True:
-            if is_member := any(self._gateway in one.members for one in self.addresses.values()):
+            if is_member := any(self._gateway in one.members for one in self._addresses.values()):
                 with contextlib.suppress(CopygateError):
                     self._hear(await self._client.list_gateways())
             await asyncio.sleep(PEERS_S if is_member else LOOK_S)
 
     def _hear(self, reports: Sequence[GatewayReport]) -> None:
-        for address in self.addresses.values():
+        for address in self._addresses.values():
             address.knows_peers = True
             for report in (one for one in reports if one.gateway != self._gateway):
                 address.peers.hear(report, address.exports, time.monotonic())
@@ -181,7 +192,7 @@ class Holder:
     def add_to(self, report: GatewayReport) -> None:
         report.floating.problem = self._of_unit()
         now_s, room = time.monotonic(), REPORTED_MAX
-        for ip, address in self.addresses.items():
+        for ip, address in self._addresses.items():
             if hosts := address.hosts[:room]:
                 report.floating.connections.add(ip=ip, hosts=hosts)
                 room -= len(hosts)

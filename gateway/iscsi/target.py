@@ -16,7 +16,7 @@ import secrets
 import shutil
 import time
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Container, Mapping
 from datetime import datetime
 from pathlib import Path
 
@@ -104,8 +104,8 @@ class Target:
         """The last logins that were refused: when, by whom, why."""
         self.hosts = Presence()
         self._unreachable: Mapping[str, str] = {}
-        self.withheld: Mapping[str, str] = {}
-        """With a floating address: the volumes that hosts wait for in vain, each with a reason."""
+        self.withheld: Container[str] = ()
+        """With a floating address: the volumes that hosts wait for in vain."""
         self._supervisor = Supervisor(
             f"tgtd of {wanted.iqn}",
             launch=self._launch,
@@ -182,9 +182,8 @@ class Target:
         return self.states() | dict.fromkeys(self._withheld(), luns.UNAVAILABLE)
 
     def _withheld(self) -> dict[int, str]:
-        waiting = self.standby().items()
-        found = {volume: number for volume, number in waiting if volume in self.withheld}
-        return {n: self.withheld[volume] or self._luns[n].reason for volume, n in found.items()}
+        found = (number for volume, number in self.standby().items() if volume in self.withheld)
+        return {n: self._luns[n].reason or "its takeover has not completed" for n in found}
 
     def standby(self) -> dict[str, int]:
         """The volumes and numbers of the LUNs that are on standby."""

@@ -14,15 +14,13 @@ class Gateway:
 
     def __init__(self, monkeypatch):
         self.now_s, self.until_s, self.holds, self.requests = 0.0, 15, True, []
-        self.luns, self.occupied, self.inconsistent = {"/a": "standby", "/b": "standby"}, (), ()
+        self.luns, self.occupied = {"/a": "standby", "/b": "standby"}, ()
         self.wanted, self.hosts = SimpleNamespace(floating="ip"), SimpleNamespace(connected={})
         self.withheld = {}
         monkeypatch.setattr(claims, "time", SimpleNamespace(monotonic=lambda: self.now_s))
         clock = SimpleNamespace(sleep=self._sleep, gather=asyncio.gather)
         monkeypatch.setattr(claims, "asyncio", clock)
-        self.claims = claims.Claims(
-            {"t": self}, lambda _: self.holds, lambda volume: volume in self.inconsistent
-        )
+        self.claims = claims.Claims({"t": self}, lambda _: self.holds)
 
     async def _sleep(self, seconds):
         self.now_s += seconds
@@ -75,12 +73,11 @@ async def test_login_waits_for_the_first_lun_but_only_briefly_for_the_others(gat
 
 
 async def test_lun_that_hosts_cannot_get_is_reported_until_it_is_free(gateway):
-    gateway.occupied, gateway.inconsistent, gateway.hosts.connected = ("/a",), ("/b",), {"host": 0}
+    gateway.occupied, gateway.hosts.connected = ("/a",), {"host": 0}
     await gateway.run(9)
     assert not gateway.withheld
     await gateway.run(3)
-    assert gateway.withheld == {"/a": "", "/b": claims.INCONSISTENT}
-    assert "/b" not in gateway.requests
-    gateway.occupied = gateway.inconsistent = ()
+    assert gateway.withheld == {"/a"}
+    gateway.occupied = ()
     await gateway.run(2)
-    assert (gateway.withheld, set(gateway.luns.values())) == ({}, {"active"})
+    assert (gateway.withheld, set(gateway.luns.values())) == (set(), {"active"})

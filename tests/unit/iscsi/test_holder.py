@@ -5,9 +5,10 @@ import itertools
 
 import pytest
 from gateway.proto.export_pb2 import GatewayReport
+from gateway.proto.iscsi_pb2 import ExportRecord
 
 from gateway.errors import InvalidArgumentError
-from gateway.iscsi.holder import priority
+from gateway.iscsi.holder import Holder, priority
 from gateway.iscsi.peers import Peers
 from gateway.iscsi.vrrp import offer
 
@@ -23,6 +24,13 @@ def test_health_outweighs_holding_which_outweighs_hosts_and_rank():
     ]
     assert ordered == sorted(set(ordered))
     assert 0 < ordered[0] < ordered[-1] <= offer.PRIORITY_MAX
+
+
+def test_address_of_a_removed_export_is_not_taken_for_the_machines_own():
+    holder = Holder(None, "g1", {}, lambda: None)
+    holder.follow([ExportRecord(iqn="t", floating=f"{IP}/24")])
+    holder.follow([])
+    assert holder.floating_ips() == {IP}
 
 
 def hear(peers, now_s, heard_s, *hosts, holds=True):
