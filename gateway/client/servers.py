@@ -119,6 +119,10 @@ class Servers:
         """Which of the given addresses was asked last. `_current` may be a leader's own name."""
         self._heard = float("-inf")
         """When a server has answered last."""
+        self._silent: set[str] = set()
+        """Those at which a call became overdue, and that have not answered since."""
+        self._waiting: dict[asyncio.Future[str], str] = {}
+        """The repeatable calls under way, with their servers. The result names another leader."""
         self.standbys: dict[str, bytes] = {}
         """By address, the INSTALLATION_KEY of the servers that followed at the last `look`."""
 
@@ -217,7 +221,8 @@ class Servers:
         elects = False
         while True:
             address = self._current
-            left_s = deadline - loop.time()
+            # A server that gets a long poll late still waits for the whole time.
+            left_s = max(deadline - loop.time(), wait_s + min(wait_s, TRY_S, self._timeout_s))
             try:
                 attempt = _try(self._link(address), name, request, kind, left_s, login=login)
                 answer = await (
@@ -226,6 +231,7 @@ class Servers:
                     else attempt
                 )
                 self._heard = loop.time()
+                self._note_leader(address)
                 return answer
             except grpc.aio.AioRpcError as error:
                 if error.code() not in _LOST:
@@ -239,7 +245,7 @@ class Servers:
                 # The leader's own address may be of no use here: the given ones come first then.
                 asked.add(address)
                 failed = leader in asked and not asked.issuperset(self._addresses)
-                self._go_on(None if failed else leader)
+                self._go_on(address, None if failed else leader)
                 tried.add(address)
                 if error.code() is grpc.StatusCode.UNAVAILABLE:
                     unreached.add(address)
@@ -258,20 +264,35 @@ class Servers:
     async def _unless_replaced(self, attempt: Awaitable[T], address: str, patience_s: float) -> T:
         """Awaits an attempt at `address`. Once another server leads, fails as a standby would."""
         call = asyncio.ensure_future(attempt)
-        searches: list[asyncio.Task[str]] = []
+        told: asyncio.Future[str] = asyncio.get_running_loop().create_future()
+        searches = [told]
+        self._waiting[told] = address
         try:
-            await asyncio.wait([call], timeout=patience_s)
-            if not call.done():
+            if address not in self._silent:
+                await asyncio.wait(
+                    [call, told], timeout=patience_s, return_when=asyncio.FIRST_COMPLETED
+                )
+            if not (call.done() or told.done()):
+                self._silent.add(address)
                 others = [other for other in self._addresses if other != address]
-                searches = [asyncio.create_task(self._find_leader(o, address)) for o in others]
+                searches += [asyncio.create_task(self._find_leader(o, address)) for o in others]
                 await asyncio.wait([call, *searches], return_when=asyncio.FIRST_COMPLETED)
             if call.done():
                 return call.result()
             leader = next(search.result() for search in searches if search.done())
             raise _error(grpc.StatusCode.DEADLINE_EXCEEDED, "another server leads", leader)
         finally:
+            del self._waiting[told]
             for task in (call, *searches):
                 task.cancel()
+
+    def _note_leader(self, address: str) -> None:
+        """It has answered, so the calls that wait for another server move to it."""
+        self._current = address
+        self._silent.discard(address)
+        for told, awaited in self._waiting.items():
+            if awaited != address and not told.done():
+                told.set_result(address)
 
     async def _find_leader(self, first: str, silent: str) -> str:
         """Asks `first`, and whom it names, until one of them leads."""
@@ -305,13 +326,14 @@ class Servers:
         found = await asyncio.gather(*(self._link(address).diagnose() for address in addresses))
         return next(filter(None, found), None)
 
-    def _go_on(self, leader: str | None) -> None:
-        """The next call goes to the leader, if one is known, or to the next server."""
+    def _go_on(self, failed: str, leader: str | None) -> None:
+        """The next call goes to the leader, if one is known. Otherwise it goes to the server after
+        `failed`, unless another call has moved on already: it may have found the leader."""
         if self._current in self._addresses:
             self._position = self._addresses.index(self._current)
-        if leader and leader != self._current and host_of(leader) not in ANYWHERE:
+        if leader and leader != failed and host_of(leader) not in ANYWHERE:
             self._current = leader
-        else:
+        elif self._current == failed:
             self._current = self._addresses[(self._position + 1) % len(self._addresses)]
 
     def _failure(self, name: str, error: grpc.aio.AioRpcError) -> CopygateError:
