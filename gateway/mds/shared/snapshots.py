@@ -129,7 +129,9 @@ class Snapshots:
         while True:
             raises = self._raises
             found: tree.Found
-            found, _ = await self._run(partial(_look, caller=caller, request=request))
+            found, _ = await self._run(
+                partial(_look, caller=caller, request=request, clock=self._clock())
+            )
             info = found.info
             if not heard:  # later its client may have said something else
                 self._hear(info.id, request)
@@ -157,7 +159,7 @@ class Snapshots:
         clock = self._clock()
 
         def transaction(txn: Transaction) -> tuple[ns.FileInfo, bool]:
-            found, record = _look(txn, caller, request)
+            found, record = _look(txn, caller, request, clock)
             # Without a renewal the client calls RefreshSession, which can stop it.
             renews = not record.follows and not openings.must_leave(found.info, record)
             if renews:
@@ -298,10 +300,11 @@ def _word(request: ns.WatchFileRequest) -> tuple[int, int, bool, int]:
 
 
 def _look(
-    txn: Transaction, caller: Caller, request: ns.WatchFileRequest
+    txn: Transaction, caller: Caller, request: ns.WatchFileRequest, clock: leases.Clock
 ) -> tuple[tree.Found, st.SessionRecord]:
     found = tree.find_open_to_io(txn, request.fileName, caller)
     record = leases.find(txn, found, request.sessionID)
     if openings.is_outdated(found.info, record):  # it must not learn the epoch
         raise RefusalError(ns.kSessionNotExist, f"a rewrite of {found.path} has ended the session")
+    leases.note_contact(record, clock)
     return found, record

@@ -31,6 +31,9 @@ SESSIONS_PER_FILE_MAX = 1024
 STALE_KEPT_US = 24 * 3600 * 1_000_000
 SILENT_US = 9_000_000
 """An iSCSI gateway renews its lease of 20 s every 5 s. A standby must be active within 15 s."""
+ABSENT_US = 6_000_000
+"""The same for a gateway that has not reached this run of the server at all, since the election has
+used a part of the 15 s. A live one waits at most 5.5 s for a dead leader, from that one's end."""
 SWEEP_STEP = 80
 """Sessions that one transaction of the sweep looks at: there may be tens of thousands."""
 
@@ -81,11 +84,20 @@ def may_be_live(record: st.SessionRecord, clock: Clock) -> bool:
 
 
 def is_silent_gateway(record: st.SessionRecord, clock: Clock) -> bool:
-    """Whether it is an iSCSI gateway's, and has missed a renewal that this server could hear."""
+    """Whether it is an iSCSI gateway's, and has missed a call that this server could hear."""
     lease_us = max(record.lease_us, clock.lease_us)
     heard_us = max(expires_us(record, clock) - record.lease_us, clock.hears_us, clock.started_us)
-    limit_us = max(SILENT_US, lease_us * 9 // 20)
+    if record.run == clock.run or (record.file_id, record.session_id) in clock.renewals:
+        limit_us = max(SILENT_US, lease_us * 9 // 20)
+    else:
+        limit_us = max(ABSENT_US, lease_us * 6 // 20)
     return bool(record.process.gateway) and clock.now_us - heard_us > limit_us
+
+
+def note_contact(record: st.SessionRecord, clock: Clock) -> None:
+    """Its client has reached this run of the server. The lease does not become longer."""
+    if record.run != clock.run and is_live(record, clock):
+        clock.renewals[record.file_id, record.session_id] = expires_us(record, clock)
 
 
 def is_forgotten(record: st.SessionRecord, clock: Clock) -> bool:

@@ -383,3 +383,43 @@ async def test_only_writer_is_not_refused_by_its_own_repeated_request(mds):
     assert await close(mds, "1" * 32) == ns.kOK
     assert await open_as("3", numbered=True, watches=True) == ns.kOK  # may write later
     assert await open_as("2", **only) == ns.kFileOccupied
+
+
+async def open_as_gateway(mds):
+    await mds.client.create_volume("disk", GIB)
+    request = ns.OpenFileRequest(fileName="/disk", process=ns.ClientProcess(gateway="g1"))
+    return (await mds.call(request, ns.OpenFileResponse)).protoSession.sessionID
+
+
+async def is_silent_after(mds, seconds):
+    mds.clock.move(seconds)
+    [holder] = (await mds.client.call(ns.FindFileMountPointRequest(fileName="/disk"))).clientInfo
+    return holder.silent
+
+
+async def test_gateway_is_silent_after_9_seconds_without_a_renewal(mds):
+    await open_as_gateway(mds)
+    assert not await is_silent_after(mds, 8.9)
+    assert await is_silent_after(mds, 0.2)
+
+
+async def test_gateway_has_6_seconds_to_reach_a_new_leader_however_long_the_outage_was(mds):
+    await open_as_gateway(mds)
+    await mds.stop()
+    mds.clock.move(3600)
+    await mds.start()
+    assert not await is_silent_after(mds, 5.9)
+    assert await is_silent_after(mds, 0.2)
+
+
+@pytest.mark.parametrize("call", ["refresh", "watch"])
+async def test_gateway_that_has_reached_a_new_leader_has_9_seconds_again(mds, call):
+    session = await open_as_gateway(mds)
+    await mds.restart()
+    if call == "refresh":
+        await refresh(mds, session)
+    else:  # it is answered at once, and renews nothing
+        watch = ns.WatchFileRequest(fileName="/disk", sessionID=session, seqNum=0)
+        assert not (await mds.client.call(watch)).leaseTime
+    assert not await is_silent_after(mds, 8.9)
+    assert await is_silent_after(mds, 0.2)
