@@ -6,6 +6,8 @@ import shutil
 import time
 from pathlib import Path
 
+from chaos import network
+from chaos.availability import power
 from loads import say
 from support import scsi
 from support.raw_iscsi import RawSession
@@ -21,6 +23,8 @@ _TARGETS = (
     ("cut_off_s", "Windows model, IO pause after the active gateway is cut off", 25.0),
     ("register_dead_standby_s", "iSCSI, registration beside a dead standby gateway", 5.0),
     ("register_dead_active_s", "iSCSI, registration beside a dead active gateway", 5.0),
+    ("power_off_s", "iSCSI, a standby becomes active when the leading MDS dies too", 15.0),
+    ("power_off_asked_s", "iSCSI, the same when a host activates it after 4 s", 10.0),
 )
 
 
@@ -75,6 +79,13 @@ def measure_windows(folder: Path) -> dict[str, float]:
     with Stack(folder / "windows") as stack, gateways.gateway_pair(stack) as pair:
         found = asyncio.run(_measure(pair))
     shutil.rmtree(stack.folder)
+    if reason := network.missing():
+        say(f"windows: power-off: skipped: {reason}")
+        return found
+    for name, request_s in (("power_off_s", None), ("power_off_asked_s", 4.0)):
+        say("windows: power-off of the machine that leads")
+        found[name] = power.measure(folder / name, request_s)
+        shutil.rmtree(folder / name)
     return found
 
 

@@ -163,9 +163,23 @@ class Site:
         [host] = [h for h in self._servers if self._addresses([h], _GRPC) in leader]
         return [host]
 
-    def _leads_etcd(self, host):
+    def _etcd_status(self, host):
         [member] = json.loads(self._etcdctl([host], "endpoint", "status", "--write-out=json"))
-        return member["Status"]["leader"] == member["Status"]["header"]["member_id"]
+        return member["Status"]
+
+    def _leads_etcd(self, host):
+        status = self._etcd_status(host)
+        return status["leader"] == status["header"]["member_id"]
+
+    def move_etcd_leader(self, host):
+        member_id = self._etcd_status(host)["header"]["member_id"]
+        self._etcdctl(self.hosts_of("etcd member"), "move-leader", f"{member_id:x}")
+
+    def power_off(self, hosts):
+        """The servers end, and nobody is told: their connections are not reset."""
+        self.network.isolate(*hosts)
+        for daemon in self._on(hosts):
+            daemon.kill()
 
     @contextlib.asynccontextmanager
     async def failure(self, part, hosts, fault):
