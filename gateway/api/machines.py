@@ -40,6 +40,8 @@ def _reported(gateways: Iterable[GatewayReport]) -> dict[str, ExportRecord]:
             luns = [ExportLun(lun=one.lun, volume=target.iqn) for one in target.luns[:1]]
             record = records.setdefault(target.iqn, ExportRecord(iqn=target.iqn, luns=luns))
             record.gateways.add(gateway=gateway.gateway)
+            if target.HasField("held_s"):
+                record.floating = "unknown"
     return records
 
 

@@ -73,3 +73,15 @@ def survey(down=(), placement=PLACEMENT, paths=(1, 2), versions=None, **changes)
         [gateway(number) for number in paths if number not in down],
     )
     return replace(found, **changes)
+
+
+def floating(holder=1, other_state="standby"):
+    """The export has a floating address instead, and one host."""
+    own = {holder: gateway(holder, state="active")}
+    own[holder].targets[0].held_s = 60
+    found = survey(gateways=[own.get(n) or gateway(n, 0, other_state) for n in (1, 2)])
+    [record] = found.exports
+    record.floating = "10.1.0.50/24"
+    for number, entry in enumerate(record.gateways, 1):
+        entry.portals[:], entry.address = ["10.1.0.50:3260"], f"10.1.0.{number}"
+    return found

@@ -4,7 +4,7 @@
 from dataclasses import replace
 
 import pytest
-from support.surveys import copyset, gateway, survey
+from support.surveys import copyset, floating, gateway, survey
 
 from gateway.api.machines import _reported
 from gateway.health import machines, switch_off
@@ -91,6 +91,23 @@ def test_export_that_a_gateway_fails_to_serve_does_not_need_it():
 def test_export_of_another_owner_counts():
     found = survey(paths=[1])
     assert needed(replace(found, exports=[*_reported(found.gateways).values()])).keys() == {1}
+
+
+@pytest.mark.parametrize("is_listed", [True, False])
+def test_holder_of_a_floating_address_is_needed_only_without_a_standby(is_listed):
+    def needed_of(found):
+        reported = [*_reported(found.gateways).values()]
+        return needed(found if is_listed else replace(found, exports=reported)).keys()
+
+    assert not needed_of(floating())
+    assert needed_of(floating(other_state="unavailable")) == {1}
+
+
+def test_hosts_of_another_owner_follow_their_floating_address():
+    holder = gateway(1, state="active")
+    holder.targets[0].held_s = 0
+    found = survey(gateways=[holder, gateway(2, hosts=0)])
+    assert needed(replace(found, exports=[*_reported(found.gateways).values()])) == {}
 
 
 def test_open_volume_needs_its_machine_unless_it_has_another_way():

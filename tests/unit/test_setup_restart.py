@@ -5,7 +5,7 @@ from dataclasses import replace
 from types import SimpleNamespace as Fake
 
 import pytest
-from support.surveys import gateway, survey
+from support.surveys import floating, gateway, survey
 
 from gateway.errors import ConfigError, UnavailableError
 from gateway.setup import layout, restart, restart_actions
@@ -150,6 +150,12 @@ def test_turn_lasts_until_the_hosts_have_returned_to_the_gateway(monkeypatch):
     world = World(monkeypatch, lambda _: survey(), after)
     world.restart(layout.ISCSI)
     assert world.released_s == 40
+
+
+def test_hosts_of_a_floating_address_are_not_awaited(monkeypatch):
+    world = World(monkeypatch, lambda _: floating(), lambda _: floating(holder=2))
+    world.restart(layout.ISCSI)
+    assert (world.released_s, world.notices) == (restart_actions.SETTLE_S, [])
 
 
 def test_only_path_is_restarted_with_a_notice(monkeypatch):
