@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""This machine's IP addresses."""
+"""This machine's IP addresses. A floating iSCSI address is not one of them."""
 
 from __future__ import annotations
 
@@ -8,9 +8,17 @@ import ipaddress
 import json
 import subprocess
 
+from gateway.iscsi import control
+from gateway.iscsi.vrrp import files
 from gateway.rpc import resolve
 from gateway.rpc.endpoint import Endpoint
 from gateway.setup.model import PEER_PORT, Cluster
+
+
+def _floating() -> list[str]:
+    with contextlib.suppress(OSError):
+        return files.addresses(files.folder_of(control.SERVICE))
+    return []
 
 
 def own() -> list[str]:
@@ -18,7 +26,8 @@ def own() -> list[str]:
     command = ["ip", "-json", "address", "show", "up", "scope", "global"]
     with contextlib.suppress(OSError, subprocess.CalledProcessError):
         links = json.loads(subprocess.check_output(command))
-        return [one["local"] for link in links for one in link.get("addr_info", ()) if one]
+        found = (one["local"] for link in links for one in link.get("addr_info", ()) if one)
+        return [one for one in found if one not in _floating()]
     return []
 
 
@@ -27,7 +36,8 @@ def is_usable(address: str) -> bool:
     with contextlib.suppress(ValueError):
         ip = ipaddress.ip_address(address)
         is_special = ip.is_loopback or ip.is_unspecified or ip.is_link_local or ip.is_multicast
-        return str(ip) == address and not is_special and resolve.is_own(address)
+        is_own = resolve.is_own(address) and address not in _floating()
+        return str(ip) == address and not is_special and is_own
     return False
 
 

@@ -51,7 +51,8 @@ def check_address(address: str, *, is_usable: bool) -> None:
             f"{address} is not an address at which others can reach this machine"
             if address
             else "cannot choose among this machine's addresses",
-            hint="give --address with one of those in `ip address`, other than loopback",
+            hint="give --address with one of those in `ip address`, other than a loopback or "
+            "floating address",
         )
 
 

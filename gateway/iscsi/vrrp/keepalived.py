@@ -18,7 +18,7 @@ from pathlib import Path
 
 from gateway.daemon.child import end_orphan
 from gateway.iscsi import floating
-from gateway.iscsi.vrrp import network
+from gateway.iscsi.vrrp import files, network
 from gateway.iscsi.vrrp.offer import Address
 
 log = logging.getLogger("gateway.iscsi")
@@ -93,7 +93,7 @@ class Keepalived:
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
-        self._config, self._pidfile = folder / "keepalived.conf", folder / "vrrp.pid"
+        self._config, self._pidfile = folder / files.CONFIG, folder / "vrrp.pid"
         self._process: subprocess.Popen[bytes] | None = None
         self._instances: Set[Instance] = frozenset()
         self._priorities: dict[Address, int] = {}
@@ -171,7 +171,6 @@ class Keepalived:
             end_orphan(pidfile, "keepalived")
             pidfile.unlink(missing_ok=True)
         if self._config.exists():
-            names = re.findall(r"^vrrp_instance (\S+)", self._config.read_text(), re.MULTILINE)
-            for ip in network.remove({*map(ipaddress.ip_address, names)}):
+            for ip in network.remove({*map(ipaddress.ip_address, files.addresses(self._folder))}):
                 log.warning("removed the floating address %s, which keepalived left behind", ip)
             self._config.unlink()
