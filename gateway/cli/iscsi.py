@@ -337,9 +337,12 @@ def resize(app: App, volume: str, size: int) -> None:
 
 
 @iscsi.command("portal")
+@click.option(
+    "--clean-up", is_flag=True, hidden=True, help="Only remove the addresses of a killed run."
+)
 @_RUN_DIR
 @pass_app
-def portal(app: App, *, run_dir: Path | None) -> int:
+def portal(app: App, *, clean_up: bool, run_dir: Path | None) -> int:
     """Move the floating addresses of the local gateway.
 
     The command runs keepalived for the exports that were made with --floating, until it receives a
@@ -347,14 +350,19 @@ def portal(app: App, *, run_dir: Path | None) -> int:
     copygate-iscsi.
     """
     from gateway.iscsi import control  # noqa: PLC0415
+    from gateway.iscsi.vrrp import files  # noqa: PLC0415
+    from gateway.iscsi.vrrp.keepalived import Keepalived  # noqa: PLC0415
     from gateway.iscsi.vrrp.service import Service, check_privileges  # noqa: PLC0415
 
     setup_log(app.log_level)
     check_privileges()
     gateway = (run_dir or control.default_folder()).absolute()
     what = "the directory of copygate-portal"
-    folder = make_folder(Path(f"{gateway}-portal"), what, "--run-dir")
+    folder = make_folder(files.folder_of(gateway), what, "--run-dir")
     with exclusive(control.check_folder(folder), what, "--run-dir"):
+        if clean_up:
+            Keepalived(folder).stop()
+            return 0
         log.info("following the gateway in %s", gateway)
         return Service(gateway, folder).run()
 

@@ -32,6 +32,12 @@ FOR_ROOT = [
     *("UMask=0077", "KillMode=mixed", "Restart=on-failure"),
 ]
 """Of a unit that deals with the machine's own devices and mounts."""
+FOR_PORTAL = {
+    "CapabilityBoundingSet": "CapabilityBoundingSet=CAP_NET_ADMIN CAP_NET_RAW",
+    "RestrictAddressFamilies": "RestrictAddressFamilies=AF_INET AF_INET6 AF_UNIX "
+    "AF_NETLINK AF_PACKET",
+    "Restart": "Restart=always",
+}
 
 
 @pytest.mark.parametrize("unit", DAEMONS, ids=lambda unit: unit.name)
@@ -42,6 +48,9 @@ def test_it_is_hardened_and_its_command_exists(unit: Path) -> None:
     if unit.stem in (*FREQUENT, "copygate-job-failed@"):
         # A timer runs them again.
         wanted = [line for line in wanted if not line.startswith("Restart=")]
+    if unit.stem == "copygate-portal":
+        assert "AmbientCapabilities=CAP_NET_ADMIN CAP_NET_RAW" in lines
+        wanted = [FOR_PORTAL.get(line.partition("=")[0], line) for line in wanted]
     assert [line for line in wanted if line not in lines] == []
     if " nbd serve " in unit.read_text():  # for its record of clients
         assert "StateDirectory=copygate-nbd" in lines
@@ -62,6 +71,7 @@ def test_it_waits_for_the_addresses_of_a_cluster(unit: Path) -> None:
 def test_every_unit_that_reaches_chunkservers_has_a_drop_in_for_rdma():
     others = {"copygate-mds", "copygate-mds-backup", "copygate-report", "copygate-backup-share"}
     others |= {"copygate-etcd", "copygate-setup", "copygate-job-failed@", "copygate-disk-health"}
+    others |= {"copygate-portal"}
     assert set(DROP_INS) == {unit.stem for unit in DAEMONS} - others
 
 
