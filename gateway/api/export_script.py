@@ -55,6 +55,7 @@ def generate(session: Session, path: str, system: str, addresses: Sequence[str])
         discovery_chap=record.discovery_chap,
         mutual_user=record.mutual_user,
         acl=tuple(record.acl),
+        floating=bool(record.floating),
     )
     script = (scripts.windows_script if system == "windows" else scripts.linux_script)(connection)
     return ConnectScript(

@@ -18,7 +18,7 @@ from gateway.cli.app import VOLUME, App, pass_app
     "--address", "addresses", multiple=True, metavar="[GATEWAY=]ADDRESS[:PORT]",
     help="Connect to this IP address instead of the portals of the gateway. Required for a portal "
     "such as 0.0.0.0. GATEWAY can be omitted if the export has one gateway. Can be given more "
-    "than once.",
+    "than once. With a floating address, give it only once and without GATEWAY.",
 )  # fmt: skip
 @pass_app
 def connect_script(app: App, volume: str, *, system: str, addresses: tuple[str, ...]) -> None:
@@ -26,7 +26,8 @@ def connect_script(app: App, volume: str, *, system: str, addresses: tuple[str, 
 
     VOLUME is an exported volume or snapshot (VOLUME@NAME). Run the script on the initiator, as an
     administrator or as root. It logs in to every portal, makes the logins persistent and prints
-    the disk. With several portals, it also configures MPIO or multipathd.
+    the disk. With several portals, it also configures MPIO or multipathd. With a floating address,
+    it raises the time that the initiator waits for the portal.
 
     The script contains no CHAP secret and prompts for it. It never formats the disk, and it is
     safe to run again. See `copygate manual windows` and `copygate manual iscsi`.

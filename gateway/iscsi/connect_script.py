@@ -52,6 +52,8 @@ class Connection:
     mutual_user: str = ""
     acl: tuple[str, ...] = ()
     discovery_chap: bool = False
+    floating: bool = False
+    """The only portal moves between gateways, and the initiator has to wait for it."""
 
     @property
     def multipath(self) -> bool:
@@ -75,6 +77,8 @@ def choose_portals(
             context={"target": record.iqn},
             hint="Add one with copygate iscsi export VOLUME --portal ADDRESS:PORT.",
         )
+    if record.floating:
+        return (_floating_portal(record, addresses),)
     given: dict[str, list[Portal]] = {}
     for text in addresses:
         name, portal = _parse_address(text, gateways)
@@ -87,6 +91,21 @@ def choose_portals(
         for portal in given.get(name) or _reachable(entry, use_loopback=use_loopback):
             chosen.setdefault(str(portal), portal)
     return tuple(chosen.values())
+
+
+def _floating_portal(record: ExportRecord, addresses: Sequence[str]) -> Portal:
+    """One --address replaces the floating address, for an initiator behind address translation."""
+    entry = record.gateways[0]
+    if not addresses:
+        return _recorded(entry)[0]
+    if len(addresses) == 1 and "=" not in addresses[0]:
+        _, portal = _parse_address(addresses[0], {entry.gateway: entry})
+        if all(portal.address != one.address for one in record.gateways):
+            return portal
+    raise InvalidArgumentError(
+        f"the export is served only at its floating address {record.floating}",
+        hint="Omit --address, or give one ADDRESS[:PORT] that is forwarded to that address.",
+    )
 
 
 def _recorded(entry: GatewayPortals) -> list[Portal]:
@@ -193,6 +212,23 @@ if (-not (Get-MSDSMSupportedHW | Where-Object { $_.VendorId -like 'COPYGATE*' })
 $login.IsMultipathEnabled = $true
 """
 
+_WINDOWS_HOLD_TIME = r"""
+# Without MPIO, Windows removes the disk if the address is unreachable for MaxRequestHoldTime.
+$class = 'HKLM:\SYSTEM\CurrentControlSet\Control\Class\{4d36e97b-e325-11ce-bfc1-08002be10318}'
+$path = "$class\0*\Parameters"
+$keys = @(Get-ItemProperty -Path $path -Name MaxRequestHoldTime -ErrorAction SilentlyContinue)
+if (-not $keys) {
+    Write-Warning 'MaxRequestHoldTime was not found in the registry. Set it to 180 seconds.'
+}
+foreach ($key in $keys) {
+    # PowerShell can return a DWORD of 2^31 or more as a negative number.
+    if ($key.MaxRequestHoldTime -ge 0 -and $key.MaxRequestHoldTime -lt 180) {
+        Set-ItemProperty -LiteralPath $key.PSPath -Name MaxRequestHoldTime -Value 180
+        Write-Warning 'Raised MaxRequestHoldTime to 180 seconds. Restart Windows to apply it.'
+    }
+}
+"""
+
 _WINDOWS_MISSING = """
 function Test-Portal($portal, $address, $port) {
     ($address -as [ipaddress]) -eq $portal.Address -and $port -eq $portal.Port
@@ -284,6 +320,8 @@ def windows_script(connection: Connection) -> str:
     sections = [_WINDOWS_START]
     if connection.multipath:
         sections.append(_WINDOWS_MPIO)
+    if connection.floating:
+        sections.append(_WINDOWS_HOLD_TIME)
     sections.append(_WINDOWS_MISSING)
     if connection.chap_user:
         values["chapUser"] = connection.chap_user
@@ -381,6 +419,18 @@ case $settings in
 esac
 """
 
+_LINUX_HOLD_TIME = r"""
+# IO fails if the address is unreachable for replacement_timeout. The default of 120 s is enough,
+# but hosts that use multipath often have a few seconds in iscsid.conf. A negative value is endless.
+portal=$1 timer=node.session.timeo.replacement_timeout
+node >/dev/null 2>&1 || node -o new >/dev/null
+seconds=$(node | sed -n "s/^$timer = //p")
+if [ "${seconds:-0}" -ge 0 ] && [ "${seconds:-0}" -lt 120 ]; then
+    configure "$timer" 120
+    ! has_session || echo 'Raised replacement_timeout to 120 s. Log in again to apply it.' >&2
+fi
+"""
+
 _LINUX_LOGIN = r"""
 failed=
 for portal; do
@@ -433,6 +483,8 @@ def linux_script(connection: Connection) -> str:
     if connection.chap_user:
         values |= {"chap_user": connection.chap_user, "mutual_user": connection.mutual_user}
     sections = [_LINUX_START, _LINUX_CHAP if connection.chap_user else _LINUX_NO_CHAP]
+    if connection.floating:
+        sections.append(_LINUX_HOLD_TIME)
     if connection.multipath:
         sections += [_LINUX_MULTIPATH, _LINUX_LOGIN, _LINUX_MULTIPATH_DISK, _LINUX_END]
     else:

@@ -35,6 +35,7 @@ FIRST, SECOND = Portal("192.0.2.1", 3260, 1), Portal("2001:db8::2", 3261, 2)
 PLAIN = Connection(IQN, 3, "0123456789abcdef" * 2, (FIRST,))
 CHAP = replace(PLAIN, chap_user="alice")
 EVERYTHING = replace(CHAP, portals=(FIRST, SECOND), mutual_user="gate", acl=("iqn.2026-11.a:b",))
+FLOATING = replace(PLAIN, floating=True)
 SECRET, MUTUAL = "-n\\c'$(x)\"*`y`", "secret-of-gate"
 HOSTILE = [
     "a'; touch injected; '",
@@ -119,6 +120,26 @@ def test_invalid_address_is_rejected(address, message):
         portals(address, a="192.0.2.1:3260", b="192.0.2.2:3260")
 
 
+def floating_portals(*addresses):
+    record = ExportRecord(iqn=IQN, floating="192.0.2.50/24")
+    for number, name in enumerate("abc", 1):
+        own = f"192.0.2.{number}"
+        record.gateways.add(gateway=name, group=1, portals=["192.0.2.50:3260"], address=own)
+    return choose_portals(record, addresses, allow_loopback=False)
+
+
+def test_floating_export_has_one_portal_which_an_address_replaces():
+    assert floating_portals() == (Portal("192.0.2.50", 3260, 1),)
+    assert floating_portals("198.51.100.1") == (Portal("198.51.100.1", 3260, 1),)
+    assert floating_portals("[2001:db8::9]:7") == (Portal("2001:db8::9", 7, 1),)
+
+
+@pytest.mark.parametrize("addresses", ["a=198.51.100.1", "198.51.100.1 198.51.100.2", "192.0.2.2"])
+def test_floating_export_rejects_paths_to_single_gateways(addresses):
+    with pytest.raises(InvalidArgumentError, match="floating address"):
+        floating_portals(*addresses.split())
+
+
 def test_export_without_portals_is_rejected():
     with pytest.raises(NotFoundError, match="no portal"):
         portals(a="")
@@ -158,11 +179,12 @@ def test_windows_script_contains_names_only_as_quoted_values(name):
         (CHAP, {"ONEWAYCHAP"}),
         (replace(CHAP, mutual_user="gate"), {"ONEWAYCHAP", "MUTUALCHAP"}),
         (replace(PLAIN, portals=(FIRST, SECOND)), {"IsMultipathEnabled"}),
+        (FLOATING, {"MaxRequestHoldTime"}),
     ],
 )
 def test_windows_script_has_only_the_steps_that_the_export_needs(connection, expected):
-    steps = re.findall("ONEWAYCHAP|MUTUALCHAP|IsMultipathEnabled", windows_script(connection))
-    assert set(steps) == expected
+    steps = "ONEWAYCHAP|MUTUALCHAP|IsMultipathEnabled|MaxRequestHoldTime"
+    assert set(re.findall(steps, windows_script(connection))) == expected
 
 
 def test_windows_script_authenticates_discovery_only_if_required():
@@ -184,7 +206,7 @@ case "${0##*/} $*" in
 "iscsiadm -m session") cat sessions ;;
 "iscsiadm -m node"*)
     case "${7-}${8-}" in
-    "") test -e "node-$6" ;;
+    "") cat "node-$6" ;;
     -onew) touch "node-$6" ;;
     --login) test ! -e "down-$6" && printf 'tcp: [1] %s %s (non-flash)\n' "$6" "$4" >>sessions ;;
     esac ;;
@@ -276,6 +298,18 @@ def test_linux_script_configures_chap_and_multipath_for_every_portal(host):
     assert host.portals_of("--login") == ["192.0.2.1:3260,1", "[2001:db8::2]:3261,2"]
     assert done.stdout == f"LUN 3 of {IQN} is dev/disk/by-id/dm-uuid-mpath-36001\n"
     assert done.stderr == ""
+
+
+@pytest.mark.parametrize(
+    ("before", "written"), [(0, "120"), (5, "120"), (120, None), (600, None), (-1, None)]
+)
+def test_linux_script_never_lowers_the_timeout_for_a_floating_address(host, before, written):
+    timer = "node.session.timeo.replacement_timeout"
+    (host.root / "node-192.0.2.1:3260,1").write_text(f"node.tpgt = 1\n{timer} = {before}\n")
+    assert host.run(FLOATING).stderr == ""
+    assert host.settings(FIRST).get(timer) == written
+    assert {call[0] for call in host.calls()} == {"iscsiadm"}
+    assert ("Log in again" in host.run(FLOATING).stderr) == bool(written)
 
 
 def test_linux_script_writes_the_multipath_settings_of_the_manual(host):
