@@ -11,7 +11,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable
 from types import SimpleNamespace
-from typing import TypeVar, cast
+from typing import Any, TypeVar, cast
 
 import grpc
 import grpc.aio
@@ -263,7 +263,7 @@ class Servers:
 
     async def _unless_replaced(self, attempt: Awaitable[T], address: str, patience_s: float) -> T:
         """Awaits an attempt at `address`. Once another server leads, fails as a standby would."""
-        call = asyncio.ensure_future(attempt)
+        call: asyncio.Future[Any] = asyncio.ensure_future(attempt)
         told: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         searches = [told]
         self._waiting[told] = address
@@ -278,7 +278,7 @@ class Servers:
                 searches += [asyncio.create_task(self._find_leader(o, address)) for o in others]
                 await asyncio.wait([call, *searches], return_when=asyncio.FIRST_COMPLETED)
             if call.done():
-                return call.result()
+                return cast(T, call.result())
             leader = next(search.result() for search in searches if search.done())
             raise _error(grpc.StatusCode.DEADLINE_EXCEEDED, "another server leads", leader)
         finally:
