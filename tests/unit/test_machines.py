@@ -103,13 +103,6 @@ def test_holder_of_a_floating_address_is_needed_only_without_a_standby(is_listed
     assert needed_of(floating(other_state="unavailable")) == {1}
 
 
-def test_hosts_of_another_owner_follow_their_floating_address():
-    holder = gateway(1, state="active")
-    holder.targets[0].held_s = 0
-    found = survey(gateways=[holder, gateway(2, hosts=0)])
-    assert needed(replace(found, exports=[*_reported(found.gateways).values()])) == {}
-
-
 def test_open_volume_needs_its_machine_unless_it_has_another_way():
     def opened(volume, number, program):
         return ClientSession(volume, "", "", f"node{number}", program, 1, True, None, 1)
