@@ -233,7 +233,11 @@ class Exports:
         around = self._surroundings(add_local) if gateway is None else None
         serving = self._gateways_by_target()
 
-        def choose(record: ExportRecord) -> Choice:
+        def choose(record: ExportRecord) -> Choice | None:
+            # The address of an earlier export may have gained gateways, or another use.
+            is_resumed = record.floating and not (record.luns or portals or group is not None)
+            if not (all_gateways or floating is not None or is_resumed):
+                return None
             if floating is None and (subnet or not record.floating):
                 return gateway_portals.of_cluster(session).choose(record, subnet)
             address = record.floating if floating is None else floating
@@ -246,7 +250,8 @@ class Exports:
             only_new=only_new,
             around=around,
             if_revision=if_revision,
-            choose_gateways=choose if all_gateways or floating is not None else None,
+            choose_gateways=choose,
+            fixed_portals=subnet is not None,
             check=partial(export_floating.check_change, session),
         )
         here = self._local("settle", revision=done.revision, iqn=done.iqn)

@@ -8,9 +8,9 @@ from dataclasses import dataclass
 
 from gateway.api.export_state import is_running
 from gateway.base.session import Session
-from gateway.iscsi import rules
+from gateway.iscsi import floating, rules
 from gateway.iscsi.all_gateways import Choice, Gateways
-from gateway.proto.export_pb2 import ListExportsRequest
+from gateway.proto.export_pb2 import ListExportsRequest, ListExportsResponse
 from gateway.proto.iscsi_pb2 import ExportRecord
 from gateway.rpc.endpoint import host_of
 
@@ -29,9 +29,19 @@ class GatewayPortal:
     """How many targets use this address already."""
 
 
+def _survey(session: Session) -> ListExportsResponse:
+    """Omits floating addresses, which a gateway reports as its own if it does not know them."""
+    reply: ListExportsResponse = session.call(ListExportsRequest())
+    moving = {floating.ip_of(entry.record) for entry in reply.exports}
+    for report in reply.gateways:
+        for address in [one for one in report.addresses if one.ip in moving]:
+            report.addresses.remove(address)
+    return reply
+
+
 def proposals(session: Session, preferred: str = "") -> list[GatewayPortal]:
     """The best is first: an address that targets use, then the address `preferred`."""
-    reply = session.call(ListExportsRequest())
+    reply = _survey(session)
     used = Counter(
         (entry.gateway, rules.parse_portal(portal)[0])
         for export in reply.exports
@@ -53,7 +63,7 @@ def proposals(session: Session, preferred: str = "") -> list[GatewayPortal]:
 
 def of_cluster(session: Session) -> Gateways:
     """Prefers the network in which this client reaches the metadata servers."""
-    reply = session.call(ListExportsRequest())
+    reply = _survey(session)
     return Gateways(
         running=filter(is_running, reply.gateways),
         stopped=(one.gateway for one in reply.gateways if not is_running(one)),

@@ -81,13 +81,15 @@ def put_change(
     only_new: bool = False,
     around: Surroundings | None = None,
     if_revision: int | None = None,
-    choose_gateways: Callable[[ExportRecord], Choice] | None = None,
+    choose_gateways: Callable[[ExportRecord], Choice | None] | None = None,
+    fixed_portals: bool = False,
     check: Callable[[ExportRecord, ExportRecord], None] = lambda _old, _new: None,
 ) -> Recorded:
     """Records a change. A new export takes omitted settings from the volume's last one.
 
     `choose_gateways` adds gateways to the target in the same change. `check` may refuse the step
-    from the old record to the new one.
+    from the old record to the new one. With `fixed_portals`, or a gateway or portals in the change,
+    the last export's floating address returns only with `as_before`.
     """
     wanted, around = change, around or Surroundings()
     for attempt in range(CHANGE_TRIES):
@@ -118,8 +120,8 @@ def put_change(
             records.check_rejoin(former, full.record)
         record = full.record if full is not None else chosen
         if full is None and former is not None and (as_before or former.iqn == record.iqn):
-            record, former.iqn = former, record.iqn
-            del record.luns[:]
+            is_fixed = bool(fixed_portals or wanted.gateway or wanted.portals)
+            record = _restored(former, record.iqn, may_float=as_before or not is_fixed)
         others = [other for other in shown if other.iqn != record.iqn]
         choice = choose_gateways(record) if choose_gateways else None
         if choice is None:
@@ -162,6 +164,16 @@ def put_change(
             if attempt + 1 == CHANGE_TRIES:
                 raise
     raise AssertionError("the loop returns or raises")
+
+
+def _restored(former: ExportRecord, iqn: str, *, may_float: bool) -> ExportRecord:
+    """Turns a volume's last export into a target without LUNs."""
+    former.iqn = iqn
+    del former.luns[:]
+    if former.floating and not may_float:
+        former.ClearField("floating")
+        del former.gateways[:]
+    return former
 
 
 def _with_gateways(

@@ -364,6 +364,27 @@ def test_export_and_lack_of_space_are_refused_before_any_copy(site, cg, monkeypa
     assert not _leftovers(cg, "refused")
 
 
+def test_floating_address_returns_after_a_move_unless_a_portal_is_given(site, cg):
+    def export_after_move(pool, **options):
+        cg.exports.delete("floats")
+        cg.volumes.move("floats", pool)
+        return cg.exports.create("floats", **options)
+
+    cg.volumes.create("floats", SIZE)
+    record = ExportRecord(iqn="iqn.2026-01.test:floats", floating="192.0.2.50/24", anyone=True)
+    record.luns.add(lun=1, volume="/floats")
+    record.gateways.add(gateway="a", group=1, portals=["192.0.2.50:3260"], address="192.0.2.1")
+    with Session(site.mds_address, f"127.0.0.1:{site.grpc_port}") as session:
+        session.call(ex.PutExportRequest(record=record, expected_revision=0))
+    assert export_after_move("safe").floating == record.floating
+    with pytest.raises(copygate.InvalidArgumentError, match="floating address"):
+        export_after_move("default", portals=["127.0.0.1:3261"], as_before=True)
+    fixed = cg.exports.create("floats", portals=["127.0.0.1:3261"])
+    assert (fixed.iqn, fixed.floating) == (record.iqn, None)
+    assert cg.exports.connect_script("floats", "linux").portals == ("127.0.0.1:3261",)
+    cg.exports.delete("floats")
+
+
 def test_clone_moves_with_inherited_data_and_its_parent_only_afterwards(cg):
     cg.volumes.create("parent", SIZE)
     _write(cg, "parent", 0, 2 * MIB)
