@@ -32,6 +32,7 @@ from daily import measure_up
 from deployed import measure_deployed
 from filesystem import measure_filesystem, measure_names
 from fio_engine import measure_fio_engine
+from floating import measure_floating
 from fs_objects import measure_objects
 from fs_services import measure_services
 from images import judge_images, measure_images
@@ -59,7 +60,15 @@ _PARTS = (*block_loads.PARTS, "random", "sequential", "up", "split", "windows", 
 _PARTS += ("csi", "ceph", "web", "status", "steady", "iscsi-copy", "iscsi-portal", "fio-engine")
 _PARTS += ("fs", "fs-large", "fs-names", "fs-s3", "fs-services")
 _PARTS += ("replica-pauses", "replica-failover", "replica-idle", "replica-tls")  # parts of replicas
-_PARTS += ("rpc", "checksums", "rdma", "availability", "catch-up", *deployed_loads.PARTS)
+_PARTS += (
+    "rpc",
+    "checksums",
+    "rdma",
+    "availability",
+    "floating",
+    "catch-up",
+    *deployed_loads.PARTS,
+)
 
 
 def sustained_bytes(quick: bool) -> int:
@@ -133,6 +142,8 @@ def measure_ratios(
         found += measure_rdma(folder, rounds, seconds)
     if not only or "availability" in only:
         found += measure_availability(folder)
+    if not only or "floating" in only:
+        found += measure_floating(folder)
     if not only or "steady" in only:
         found += measure_steady(folder, rounds, seconds)
     return found

@@ -85,7 +85,7 @@ def _kill(daemons: list[Daemon]) -> None:
 
 
 class Site:
-    """`daemons[machine]` has "etcd", "mds", "cs1" and so on, "iscsi" and "portal", in that order."""
+    """`daemons[machine]` has "etcd", "mds", "cs1" and so on, "iscsi" and "portal", in order."""
 
     def __init__(self, folder: Path, hosts: Network, layout: Layout) -> None:
         self.folder, self.network, self.layout = folder, hosts, layout
@@ -124,7 +124,7 @@ class Site:
 
     def start(self) -> None:
         for machine in self.daemons:
-            self.network.add_ipv6(machine)
+            self._configure(machine)
         for daemon in [self._add_etcd(machine) for machine in self._members]:
             daemon.wait_ready()
         first, *others = self.layout.stores
@@ -145,6 +145,21 @@ class Site:
             for daemon in machine.values():
                 daemon.wait_ready()
         self.healthy()
+
+    def _configure(self, machine: str) -> None:
+        """The buffers hold all that the hosts can send to a frozen machine."""
+        self.network.add_ipv6(machine)
+        for name in ("tcp_rmem", "tcp_wmem"):
+            self.sysctl(machine, f"ipv4/{name}", "4096 4194304 4194304")
+
+    def sysctl(self, machine: str, name: str, value: str) -> None:
+        """Sets a parameter of the machine's network namespace."""
+        self.network.on(machine, lambda: Path("/proc/sys/net", name).write_text(value))
+
+    def run(self, machine: str, *argv: str, stdin: str = "") -> str:
+        """Runs a program on a machine, and returns its output."""
+        words = [which(argv[0]) or argv[0], *argv[1:]]
+        return run(*self.network.argv(machine, words), stdin=stdin.encode()).stdout
 
     def _add_etcd(self, machine: str) -> Daemon:
         peers = (f"{m}={self._addresses((m,), _ETCD_PEERS, 'http://')}" for m in self._members)
@@ -183,11 +198,14 @@ class Site:
 
     # Commands
 
+    def command(self, *words: str | Path) -> list[str]:
+        return [*self._copygate, *map(str, words)]
+
     def copygate(
         self, *words: str | Path, on: str = CLIENTS, status: int | None = 0
     ) -> subprocess.CompletedProcess[str]:
         """Runs a command as the administrator."""
-        argv = self.network.argv(on, [*self._copygate, *map(str, words)])
+        argv = self.network.argv(on, self.command(*words))
         return run(*argv, status=status, env={VARIABLE: self._identity("admin")})
 
     def export(self, volume: str, *options: str | Path, ip: str = FLOATING) -> str:
@@ -204,13 +222,18 @@ class Site:
         assert (found.get("state") == "healthy") == (done.returncode == 0), done.stdout
         return found
 
+    def exports(self) -> dict[str, Any]:
+        """What `iscsi list` prints, by target."""
+        found = json.loads(self.copygate("iscsi", "list", "--json").stdout)["exports"]
+        return {one["iqn"]: one for one in found}
+
     def healthy(self) -> None:
         """Waits until the cluster is healthy, and every gateway serves its exports."""
 
         def is_healthy() -> bool:
             if self.status().get("state") != "healthy":
                 return False
-            exports = json.loads(self.copygate("iscsi", "list", "--json").stdout)["exports"]
+            exports = self.exports().values()
             return all(g["state"] == "serving" for one in exports for g in one["gateways"])
 
         wait_until(is_healthy, "a healthy cluster", interval=0.5)
@@ -240,8 +263,7 @@ class Site:
 
     def _has_unacknowledged_data(self) -> bool:
         argv = ["ss", "-Htn", "state", "established", f"dport = :{ISCSI_PORT}"]
-        lines = run(*self.network.argv(CLIENTS, argv)).stdout.splitlines()
-        return any(int(line.split()[1]) for line in lines)
+        return any(int(line.split()[1]) for line in self.run(CLIENTS, *argv).splitlines())
 
     # Leaders
 
@@ -290,9 +312,19 @@ class Site:
 
     def _clear(self, machine: str) -> None:
         self.network.reboot(machine)
-        self.network.add_ipv6(machine)
+        self._configure(machine)
         for name in (machine, f"{machine}-portal"):
             shutil.rmtree(self.sockets / name, ignore_errors=True)
+
+    def move_address(self, machine: str) -> None:
+        """Makes the machine the holder of all addresses, and waits for a healthy cluster."""
+        others = [self.daemons[other]["portal"] for other in GATEWAYS if other != machine]
+        for daemon in others:
+            daemon.stop()
+        self.holder()
+        for daemon in others:
+            daemon.start()
+        self.healthy()
 
     def boot(self, machine: str) -> Callable[[], None]:
         """Connects the machine and launches what does not run on it. The result waits for that."""

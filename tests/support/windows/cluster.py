@@ -16,6 +16,7 @@ from support.waiting import eventually
 from support.windows.disk import Disk, DiskError, ReservationConflictError
 from support.windows.mpio import Multipath, NoPathError
 from support.windows.session import Command, Session
+from support.windows.single_path import SinglePath
 from support.windows.timers import Timers
 
 log = logging.getLogger(__name__)
@@ -24,16 +25,19 @@ _TYPE = scsi.WRITE_EXCLUSIVE_RO
 
 
 class Node:
-    """One Windows machine with a session to each portal."""
+    """One Windows machine with a session to each portal. Without MPIO it has one portal."""
 
-    def __init__(self, number: int, portals: Sequence[str], target: str, timers: Timers) -> None:
+    def __init__(
+        self, number: int, portals: Sequence[str], target: str, timers: Timers, *, mpio: bool = True
+    ) -> None:
         self.number = number
         self.key = 0x7A00_0000_0000_0000 + number
         name = f"iqn.1991-05.com.microsoft:node{number}"
         sessions = [Session(portal, target, name, n, timers) for n, portal in enumerate(portals)]
-        self.multipath = Multipath(sessions, timers)
+        self.multipath = Multipath(sessions, timers) if mpio else SinglePath(*sessions)
         self.disk = Disk(self.multipath, timers)
         self.defences = 0
+        self.failed_commands = 0  # reservation commands that had to be repeated
         self._timers = timers
         self._name, self._target = name, target
 
@@ -136,6 +140,7 @@ class Node:
                 raise
             except (DiskError, NoPathError) as error:
                 log.info("node %d: %s", self.number, error)
+                self.failed_commands += 1
                 return []
 
         what = f"node {self.number}'s reservation command {command.cdb[:2].hex()}"

@@ -7,6 +7,7 @@ from support import scsi
 from support.libiscsi import Answer
 from support.windows.mpio import Multipath
 from support.windows.session import Command, ResetError
+from support.windows.single_path import SinglePath
 from support.windows.timers import Timers
 
 SECTOR = 512
@@ -25,7 +26,7 @@ class ReservationConflictError(DiskError):
 class Disk:
     """Every method raises DiskError or NoPathError."""
 
-    def __init__(self, multipath: Multipath, timers: Timers) -> None:
+    def __init__(self, multipath: Multipath | SinglePath, timers: Timers) -> None:
         self.multipath = multipath
         self._timers = timers
 

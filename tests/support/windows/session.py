@@ -3,7 +3,7 @@
 
 After a lost connection the session holds its commands and logs in again. If that succeeds within
 LinkDownTime, it repeats the commands and MPIO notices nothing. Otherwise the path is removed, and
-the next login is the arrival of a new path.
+the next login is the arrival of a new path. Without MPIO the limit is MaxRequestHoldTime.
 """
 
 import asyncio
@@ -72,6 +72,7 @@ class Session:
         self.present = False
         self.logins = 0
         self.removals = 0
+        self.timeouts = 0
         self._target = target
         self._initiator = initiator
         self._isid = _ISID + number
@@ -86,9 +87,13 @@ class Session:
     def connected(self) -> bool:
         return self._connection is not None
 
-    async def run(self, arrived: Callable[[], None], removed: Callable[[], None]) -> None:
+    async def run(
+        self, arrived: Callable[[], None], removed: Callable[[], None], *, mpio: bool = True
+    ) -> None:
+        hold_s = self._timers.link_down_s if mpio else self._timers.request_hold_s
+
         def remove() -> None:
-            log.info("%s: LinkDownTime expired", self.name)
+            log.info("%s: no login within %g s", self.name, hold_s)
             self.present = False
             self.removals += 1
             removed()
@@ -102,7 +107,7 @@ class Session:
                 arrived()
             await self._serve(connection)
             log.info("%s: connection lost", self.name)
-            link_down = loop.call_later(self._timers.link_down_s, remove)
+            link_down = loop.call_later(hold_s, remove)
             try:
                 connection = await self._login()
             finally:
@@ -122,7 +127,7 @@ class Session:
             with contextlib.suppress(OSError):
                 return await asyncio.to_thread(
                     RawSession,
-                    self.portal,
+                    self.portal.replace("[", "").replace("]", ""),
                     self._target,
                     initiator=self._initiator,
                     isid=self._isid,
@@ -138,6 +143,8 @@ class Session:
         loop = asyncio.get_running_loop()
         self.logins += 1
         self._connection = connection
+        limit_ms = round(1000 * self._timers.retransmit_s)
+        connection.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, limit_ms)
         loop.add_reader(connection.socket, self._notify)
         self._notify()
         try:
@@ -147,6 +154,9 @@ class Session:
                 if connection.answers:
                     connection.answers.clear()
                     self._notify()
+        except OSError as error:
+            log.info("%s: TCP has given up: %s", self.name, error)
+            connection.connected = False
         finally:
             loop.remove_reader(connection.socket)
             connection.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _CLOSE_WITH_RST)
@@ -178,6 +188,7 @@ class Session:
             async with self._reset_lock:
                 if not ended():
                     log.info("%s: command %02x timed out", self.name, command.cdb[0])
+                    self.timeouts += 1
                     await self._reset(connection)
         if task.answer is None and self._resets != resets:
             raise ResetError(self.name)

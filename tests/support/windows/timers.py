@@ -10,6 +10,8 @@ class Timers:
     login_s: float = 15  # TCPConnectTime; assumed to limit the login too
     reconnect_s: float = 5  # DelayBetweenReconnect
     link_down_s: float = 15  # LinkDownTime
+    request_hold_s: float = 60  # MaxRequestHoldTime, which replaces LinkDownTime without MPIO
+    retransmit_s: float = 0  # until TCP gives up; 0 leaves that to Linux, which takes minutes
     timeout_delta_s: float = 15  # SrbTimeoutDelta, added to every command's timeout
     reset_s: float = 20  # for the response to a LUN RESET; assumed
     busy_pause_s: float = 0.25  # BusyPauseTime
@@ -24,3 +26,7 @@ class Timers:
 
     disk_s: float = 60  # TimeOutValue
     defence_s: float = 3  # DiskArbInterval
+
+
+# For networks that lose frames. Assumed: five retransmissions, from 0.3 s on, and a last wait.
+WITH_TCP_LIMIT = Timers(retransmit_s=19)

@@ -25,12 +25,14 @@ class Workload:
     A worker stops at a reservation conflict. Any other IO error fails the test.
     """
 
-    def __init__(self, disk: Disk, offset: int, seed: int) -> None:
+    def __init__(self, disk: Disk, offset: int, seed: int, *, rest_s: float = 0.005) -> None:
         self.acknowledged = 0
+        self.longest_s = 0.0  # that a worker has needed to check and overwrite a range
         self.last_acknowledged_start = 0.0  # when the newest acknowledged write was issued
         self.conflicts = 0
         self._disk = disk
         self._offset = offset
+        self._rest_s = rest_s
         self._random = random.Random(seed)
         self._version = 0
         self._allowed = [{0} for _ in range(REGION // BLOCK)]
@@ -79,9 +81,11 @@ class Workload:
             while not self._stopping:
                 length = self._random.choice(_LENGTHS)
                 first = base + self._random.randrange(_WORKER_BLOCKS - length + 1)
+                start = time.monotonic()
                 await self._check(self._disk, range(first, first + length))
                 await self._write(range(first, first + length))
-                await asyncio.sleep(0.005)
+                self.longest_s = max(self.longest_s, time.monotonic() - start)
+                await asyncio.sleep(self._rest_s)
         except ReservationConflictError:
             self.conflicts += 1
 

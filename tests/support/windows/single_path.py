@@ -1,0 +1,51 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""Windows without MPIO, as on its desktop editions: the class driver uses one session directly.
+
+Nothing reads or sets port groups, and nothing registers a key again after a login.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator
+
+from support import scsi
+from support.libiscsi import Answer
+from support.waiting import eventually
+from support.windows.mpio import NoPathError
+from support.windows.session import Command, PathLostError, Session
+
+_ALUA_REFUSALS = (0x040A, 0x040B, 0x040C)
+
+
+class SinglePath:
+    """Takes the place of Multipath."""
+
+    def __init__(self, session: Session) -> None:
+        self.sessions = [session]
+        self._session = session
+
+    @contextlib.asynccontextmanager
+    async def running(self) -> AsyncIterator[None]:
+        async with asyncio.TaskGroup() as tasks:
+            task = tasks.create_task(self._session.run(lambda: None, lambda: None, mpio=False))
+            try:
+                await eventually(lambda: self._session.connected, self._session.name)
+                yield
+            finally:
+                task.cancel()
+
+    async def execute(self, command: Command) -> Answer:
+        """Raises NoPathError or ResetError.
+
+        A removed disk stays removed for the application, even after a new login. Only MPIO is
+        documented to handle ALUA, so the first such refusal is assumed to fail the command.
+        """
+        with contextlib.suppress(PathLostError):
+            if not self._session.removals:
+                answer = await self._session.execute(command)
+                if answer.key == scsi.NOT_READY and answer.code in _ALUA_REFUSALS:
+                    raise NoPathError(
+                        f"the only path refuses command {command.cdb.hex()}: {answer}"
+                    )
+                return answer
+        raise NoPathError("MaxRequestHoldTime expired")
