@@ -6,10 +6,10 @@ import sys
 import pytest
 from chaos import network
 from support import iscsi
-from support.tools import CLEAN_ENV, ROOT, run
+from support.tools import CLEAN_ENV, ROOT, run, which
 from support.waiting import LIMIT_S, PATIENCE
 
-MISSING = network.missing() or iscsi.missing()
+MISSING = network.missing() or iscsi.missing() or (None if which("keepalived") else "no keepalived")
 pytestmark = [
     pytest.mark.timeout(10 * LIMIT_S),
     pytest.mark.skipif(MISSING is not None, reason=MISSING or ""),

@@ -4,7 +4,7 @@
 from support.libiscsi import IscsiError
 
 from chaos.exports.initiators import admitted, login
-from chaos.exports.state import INITIATORS
+from chaos.exports.state import FLOATING_PORTAL, INITIATORS
 
 _WRONG_ACCOUNT = ("nobody", "{s4}")
 
@@ -29,16 +29,28 @@ def check_refusals(site, before, state):
             attempts = [(admitted(target), target.chap, None)]
             if served:
                 attempts = _forbidden(before.targets.get(iqn, target), target)
-            for attempt in attempts:
-                if session := login(site, machine, address, iqn, attempt):
-                    session.drop()
-                    raise AssertionError(f"{attempt} logs in to {iqn} at {address} on {machine}")
-        for initiator in INITIATORS:
-            for iqn in discover(site, machine, address, initiator):
-                target = state.targets.get(iqn)
-                assert target and target.admits(initiator) and not target.discovery_chap, (
-                    f"{initiator} discovers {iqn} without CHAP at {address} on {machine}"
-                )
+            _check_logins(site, machine, address, iqn, attempts)
+        _check_discovery(site, machine, address, state)
+    if target := state.floating_target():
+        attempts = _forbidden(before.targets.get(target.iqn, target), target)
+        _check_logins(site, "admin", FLOATING_PORTAL, target.iqn, attempts)
+        _check_discovery(site, "admin", FLOATING_PORTAL, state)
+
+
+def _check_logins(site, machine, address, iqn, attempts):
+    for attempt in attempts:
+        if session := login(site, machine, address, iqn, attempt):
+            session.drop()
+            raise AssertionError(f"{attempt} logs in to {iqn} at {address} on {machine}")
+
+
+def _check_discovery(site, machine, address, state):
+    for initiator in INITIATORS:
+        for iqn in discover(site, machine, address, initiator):
+            target = state.targets.get(iqn)
+            assert target and target.admits(initiator) and not target.discovery_chap, (
+                f"{initiator} discovers {iqn} without CHAP at {address} on {machine}"
+            )
 
 
 def _forbidden(old, target):
@@ -54,12 +66,12 @@ def _forbidden(old, target):
 
 
 def discover(site, machine, address, initiator, chap=None):
-    """The names of the targets that the portal lists."""
+    """The targets that the portal lists, each with its portals."""
     session = login(site, machine, address, None, (initiator, chap, None))
     try:
-        return set(session.discover()) if session else set()
+        return session.discover() if session else {}
     except IscsiError:
-        return set()
+        return {}
     finally:
         if session:
             session.drop()

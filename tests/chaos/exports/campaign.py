@@ -23,7 +23,7 @@ from support.ceph import Ceph
 from chaos import network
 from chaos.exports.access import check_refusals
 from chaos.exports.commands import check_records, run_command
-from chaos.exports.draw import ALL_GATEWAYS, KINDS, SHARED_PORTS, draw
+from chaos.exports.draw import ALL_GATEWAYS, FLOATING, KINDS, SHARED_PORTS, draw
 from chaos.exports.hosts import Hosts, eventually
 from chaos.exports.initiators import watching
 from chaos.exports.model import predict
@@ -36,6 +36,8 @@ def run_step(site, hosts, step, before):
     """Returns the state after the step."""
     state, refusal = predict(before, step)
     confirmed = True
+    if state.floating_target() and not before.floating_target():
+        hosts.close()  # a target is converted only without hosts
     if step.action in ("export", "unexport", "take") and not refusal:
         hosts.load(before, before.volume(step.name))
     with watching(site, before, state):
@@ -52,7 +54,7 @@ def run_step(site, hosts, step, before):
         check_refusals(site, before, state)
     else:
         eventually(lambda: check_refusals(site, before, state), tolerated=AssertionError)
-    check_records(site, state)
+    eventually(lambda: check_records(site, state))
     hosts.add_volumes(state)
     hosts.check_nbd(state)
     hosts.check_service(state)
@@ -123,7 +125,7 @@ def run_all(runs, jobs, folder):
 
 
 def _kinds(text):
-    known = (*KINDS, SHARED_PORTS, ALL_GATEWAYS)
+    known = (*KINDS, SHARED_PORTS, ALL_GATEWAYS, FLOATING)
     if unknown := set(text.split(",")) - set(known):
         raise argparse.ArgumentTypeError(f"{', '.join(unknown)}: use some of {', '.join(known)}")
     return text.split(",")

@@ -3,10 +3,13 @@
 
 import json
 
-from chaos.exports.hosts import eventually, expect
+from chaos.exports.hosts import eventually, expect, holder_of
 from chaos.exports.initiators import admitted
 from chaos.exports.model import predict
-from chaos.exports.state import OCCUPIED
+from chaos.exports.state import FLOATING_ADDRESS, OCCUPIED
+
+_OLD_REPORTS = ("copygate-portal is not running", "hosts are logged in")
+"""What --floating says until the gateways have reported the previous step."""
 
 
 def run_command(site, hosts, step, before):
@@ -22,10 +25,16 @@ def run_command(site, hosts, step, before):
         assert status == 0, f"exit status {status}: {printed}"
         _QUERIES[step.action](hosts, step, state, result)
 
+    def run_with_current_reports():
+        outcome = run()
+        expect(not any(text in outcome[2] for text in _OLD_REPORTS), outcome[2])
+        return outcome
+
     if step.action in _QUERIES and not refusal:
         eventually(query, interval=1)
         return True
-    status, result, printed = run()
+    is_first = "--floating" in step and not before.floating_target()
+    status, result, printed = eventually(run_with_current_reports) if is_first else run()
     if refusal:
         assert status and "changed" not in result, f"not refused, although {refusal}: {printed}"
         return True
@@ -42,7 +51,7 @@ def run_command(site, hosts, step, before):
 
 
 def check_records(site, state):
-    """`list` must show exactly the exports of the model."""
+    """`list` must show exactly the exports of the model, and eventually the true holder."""
     listed = json.loads(site.copygate("admin", "iscsi", "list", "--json").stdout)["exports"]
     found = {
         export["iqn"]: {
@@ -51,6 +60,7 @@ def check_records(site, state):
             },
             "gateways": {g["gateway"]: (g["group"], set(g["portals"])) for g in export["gateways"]},
             "acl": set(export["acl"]),
+            "floating": export.get("floating"),
             **{
                 key: export[key] for key in ("chap_user", "mutual_user", "anyone", "discovery_chap")
             },
@@ -61,6 +71,9 @@ def check_records(site, state):
     for iqn, target in state.targets.items():
         for key, expected in _record(site, state, target).items():
             assert found[iqn][key] == expected, f"{iqn} has {key} {found[iqn][key]}, not {expected}"
+    named = [g["gateway"] for one in listed for g in one["gateways"] if g.get("holds_address")]
+    holders = [holder.name] if (holder := holder_of(site, state)) else []
+    expect(named == holders, f"{named} are listed with the floating address, not {holders}")
 
 
 def _record(site, state, target):
@@ -74,6 +87,7 @@ def _record(site, state, target):
             for name, path in target.paths.items()
         },
         "acl": target.acl,
+        "floating": site.expand(FLOATING_ADDRESS) if target.floating else None,
         "chap_user": target.chap and site.expand(target.chap[0]),
         "mutual_user": target.mutual and target.mutual[0],
         "anyone": target.anyone,

@@ -5,6 +5,7 @@ from random import Random
 
 from chaos.exports.model import predict
 from chaos.exports.state import (
+    FLOATING_ADDRESS,
     INITIATORS,
     LOOPBACK,
     OCCUPIED,
@@ -34,14 +35,14 @@ KINDS = {
 """Their weights. A kind that is impossible in the current state is drawn again."""
 SHARED_PORTS = "shared-ports"
 """Can be omitted like a kind, for a release whose targets each need their own port."""
-ALL_GATEWAYS = "all-gateways"
-"""Can be omitted too, for a release without that option."""
+ALL_GATEWAYS, FLOATING = "all-gateways", "floating"
+"""The closing phases. They can be omitted too, for a release without these options."""
 _NAMES = ("a", "b", "c", "d", "e", UP_VOLUME)
 _KEPT_REFUSALS = 0.15
 
 
 def draw(seed, length, without=()):
-    """Returns SETUP, at least `length` steps, and the steps that end all faults."""
+    """Returns SETUP, at least `length` steps, those that end all faults, and the closing phases."""
     drawer = _Drawer(Random(seed), SHARED_PORTS not in without)
     drawer.add(SETUP)
     kinds = [kind for kind in KINDS if kind not in without]
@@ -55,6 +56,8 @@ def draw(seed, length, without=()):
     drawer.add(drawer.serve())
     if ALL_GATEWAYS not in without:
         drawer.add(drawer.all_gateways())
+    if FLOATING not in without:
+        drawer.add_floating_phase()
     drawer.add(["admin list"])
     return drawer.steps
 
@@ -72,14 +75,14 @@ class _Drawer:
         self.random, self.state, self.steps = random, State(), []
         self._shares_ports = shares_ports
 
-    def add(self, lines):
+    def add(self, lines, kept_refusals=_KEPT_REFUSALS):
         """Adds all lines or none. A generator sees the state after its earlier lines."""
         before, steps = self.state, []
         try:
             for line in lines:
                 steps.append(Step.parse(line))
                 self.state, refusal = predict(self.state, steps[-1])
-                if refusal and not self._chance(_KEPT_REFUSALS):
+                if refusal and not self._chance(kept_refusals):
                     raise UndefinedError
                 if not self._shares_ports and _has_shared_port(self.state):
                     raise UndefinedError
@@ -88,6 +91,15 @@ class _Drawer:
             return False
         self.steps += steps
         return True
+
+    def add_floating_phase(self):
+        conversions = [self._chance(0.8)] * 50 + [False] * 50
+        if not any(self.add(self.floating(one), kept_refusals=0) for one in conversions):
+            return  # a gateway cannot start
+        volume = self.state.volumes[self._pick(self.state.floating_target().luns.values()).uid]
+        portals = self._portals(self.state.installed["two"])
+        self.add([self._command(f"export {volume.name}{portals}")], kept_refusals=1)
+        assert any(self.add(self.failover(volume.name), kept_refusals=0) for _ in range(100))
 
     def _chance(self, probability):
         return self.random.random() < probability
@@ -165,6 +177,31 @@ class _Drawer:
         volume = self._volume(exported=self._chance(0.7))
         network = self._maybe(0.5, "--network {one}/24")
         yield self._command(f"export {volume.name} --all-gateways{network}{self._settings(1)}")
+
+    def _spare_volume(self):
+        volumes = self.state.volumes.values()
+        if all(v.nbd or v.is_snapshot or self.state.target_of(v) for v in volumes):
+            yield from self.create(f"v{self.state.created}")
+
+    def floating(self, is_exported):
+        for machine in ("one", "two"):
+            yield f"{machine} portal" + self._maybe(0.5, "--run-dir {run_dir}")
+        if not is_exported:
+            yield from self._spare_volume()
+        name = self._volume(is_exported).name
+        yield self._command(f"export {name} --floating {FLOATING_ADDRESS}{self._settings(1)}")
+        yield self._command(f"unexport {name}")
+        yield self._command(f"export {name} --as-before{self._settings(0.3)}")
+
+    def failover(self, name):
+        """While g1 is removed, the address goes to `two`, which then fails."""
+        yield self._command(f"unexport {name} --gateway g1")
+        yield from self._spare_volume()
+        joining, iqn = self._volume(exported=False).name, self.state.floating_target().iqn
+        yield self._command(f"export {joining} --iqn {iqn}{self._settings(0.5)}")
+        again = self._pick((f"--floating {FLOATING_ADDRESS}", "--all-gateways"))
+        yield self._command(f"export {name} {again}{self._settings(1.5)}")
+        yield "two " + self._pick(("stop", "stop --kill", "crash", "portal --clean-up"))
 
     def unexport(self):
         volume = self._volume(exported=self._chance(0.9))

@@ -6,6 +6,7 @@ from dataclasses import replace
 from itertools import count
 
 from chaos.exports.state import (
+    FLOATING_PORTAL,
     LOOPBACK,
     OCCUPIED,
     PREFIX,
@@ -30,16 +31,22 @@ def export(state, step):
     before = deepcopy(target), volume.block_size
     _set_lun(state, step, target, volume, earlier)
     _set_access(step, target)
-    if "--all-gateways" in step:
+    if "--floating" in step or (target.floating and "--all-gateways" in step):
+        _set_floating(state, step, target)
+    elif "--all-gateways" in step:
         if "--group" in step:
             raise RefusedError("--all-gateways chooses the groups")
         _add_running_gateways(state, target)
     elif name := _choose_gateway(state, step, target):
+        if target.floating:
+            raise RefusedError("the floating address is the target's only portal")
         _set_path(state, step, target, name)
     if any(map(is_remote, target.portals)) and not (target.chap or target.acl or target.anyone):
         raise RefusedError("a remote portal needs --chap, --acl or --anyone")
     state.targets[target.iqn] = target
-    if _restarts_tgtd(*before, target, volume):
+    if target.floating and any(state.volumes[lun.uid].nbd for lun in target.luns.values()):
+        raise UndefinedError  # how long a login waits for the LUN
+    if target.floating or _restarts_tgtd(*before, target, volume):
         state.release(target)
     elif before[0].number_of(volume) != target.number_of(volume):
         volume.release()
@@ -195,6 +202,17 @@ def _add_running_gateways(state, target):
         if not any(map(is_remote, present)) and host not in map(host_of, remote):
             portals = "".join(f" --portal {one}" for one in (*present, f"{host}:{port}"))
             _set_path(state, Step.parse(f"admin export --allow-remote{portals}"), target, name)
+
+
+def _set_floating(state, step, target):
+    """The running gateways replace the fixed portals, or join those that share the address."""
+    if {"--gateway", "--portal", "--group", "--network"}.intersection(step.words):
+        raise RefusedError("--floating chooses the gateways, the portal and the group")
+    running = {name: one.machine for name, one in state.gateways.items() if one.running}
+    if state.floating_target() not in (None, target) or {*running.values()} != state.movers:
+        raise UndefinedError
+    names = [*(target.paths if target.floating else ()), *running]
+    target.floating, target.paths = True, {name: Path(1, [FLOATING_PORTAL]) for name in names}
 
 
 def _free_portal(state, name):

@@ -15,6 +15,7 @@ from chaos.exports import initiators
 from chaos.exports.access import discover
 from chaos.exports.initiators import BLOCK, NOT_SUPPORTED, admitted, execute, read, write
 from chaos.exports.site import IOPS
+from chaos.exports.state import FLOATING_PORTAL
 
 _FORBIDDEN = b"forbidden".ljust(BLOCK, b".")
 _OUTAGE_S = 12
@@ -31,12 +32,12 @@ def expect(condition, problem):
 
 
 def eventually(check, tolerated=NotYetError, interval=0.25):
-    """Repeats `check`, and raises its last problem when the shared time limit has passed."""
-    problems = []
+    """Repeats `check` and returns its result, or raises its last problem at the time limit."""
+    problems, results = [], []
 
     def holds():
         try:
-            check()
+            results.append(check())
         except tolerated as problem:
             problems.append(problem)
             return False
@@ -46,6 +47,15 @@ def eventually(check, tolerated=NotYetError, interval=0.25):
         wait_until(holds, interval=interval)
     except TimeoutError as timeout:
         raise (problems[-1] if problems else timeout) from None
+    return results[0]
+
+
+def holder_of(site, state):
+    """The gateway that has the floating address, or None if no gateway may have it."""
+    found, possible = site.holders(), state.possible_holders()
+    is_right = len(found) == bool(possible) and {*found} <= possible.keys()
+    expect(is_right, f"{found} have the floating address, not one of {[*possible]}")
+    return possible[found[0]] if found else None
 
 
 class Hosts:
@@ -149,11 +159,14 @@ class Hosts:
         # A gateway that has a peer and has lost a volume's pool may reject logins.
         may_reject = state.is_degraded(target) and len(target.paths) > 1
         sessions = {}
-        for gateway in state.serving(target):
-            for address in state.addresses(target, gateway):
+        for gateway in [holder_of(self._site, state)] if target.floating else state.serving(target):
+            machine = "admin" if target.floating else gateway.machine
+            for address in (
+                [FLOATING_PORTAL] if target.floating else state.addresses(target, gateway)
+            ):
                 if old := self.sessions.pop((target.iqn, gateway.name), None):
                     old.drop()
-                session = initiators.rightful_login(self._site, gateway, address, target)
+                session = initiators.rightful_login(self._site, machine, address, target)
                 where = f"{target.iqn} at {address} on {gateway.name}"
                 if session is None:
                     expect(may_reject, f"no login to {where}")
@@ -162,8 +175,11 @@ class Hosts:
                 sessions[gateway.name] = self.sessions[target.iqn, gateway.name] = session
                 _check_inventory(session, target, where, in_outage=bool(state.down))
                 credentials = admitted(target), target.chap
-                listed = discover(self._site, gateway.machine, address, *credentials)
+                listed = discover(self._site, machine, address, *credentials)
                 expect(target.iqn in listed or may_reject, f"discovery does not list {where}")
+                if target.floating:
+                    portals = listed[target.iqn]
+                    assert portals == [self._site.expand(f"{address},1")], f"{where}: {portals}"
         for number, lun in target.luns.items():
             if state.serving(target) and not state.is_down(lun.uid):
                 self._check_lun(state, target, number, sessions)
@@ -190,12 +206,14 @@ class Hosts:
         for name, session in sessions.items():
             optimized = target.paths if lun.read_only else active
             _check_groups(session, number, target, optimized, f"{what} on {name}")
-            self.states[target.iqn, name, number] = "active" if name in active else "standby"
+            if not target.floating:  # a slow holder may lose the address at any time
+                self.states[target.iqn, name, number] = "active" if name in active else "standby"
             if lun.read_only or name not in active:
                 answer = write(session, number, volume, _FORBIDDEN)
                 assert answer.status != scsi.GOOD, f"{what} takes a write on {name}"
             else:
-                self._check_writer(state, volume, state.gateways[name], what)
+                if not target.floating:
+                    self._check_writer(state, volume, state.gateways[name], what)
                 data = self._stamp(volume)
                 self._contents[lun.uid].add(data)
                 answer = write(session, number, volume, data)
@@ -240,7 +258,7 @@ def _check_groups(session, number, target, active, what):
     seen = f"{what} has the port groups {[(one.group, one.state) for one in groups]}"
     numbers = sorted(one.group for one in groups)
     assert len(set(numbers)) == len(numbers), seen
-    expect(numbers == sorted(path.group for path in target.paths.values()), seen)
+    expect(numbers == sorted({path.group for path in target.paths.values()}), seen)
     if active:  # while an NBD client writes, a standby still names the last active gateway
         optimized = {one.group for one in groups if one.state == scsi.ACTIVE_OPTIMIZED}
         expect(optimized == {target.paths[name].group for name in active}, seen)

@@ -30,9 +30,9 @@ def admitted(target):
     return next(filter(target.admits, INITIATORS))
 
 
-def rightful_login(site, gateway, address, target):
+def rightful_login(site, machine, address, target):
     credentials = admitted(target), target.chap, target.mutual
-    return login(site, gateway.machine, address, target.iqn, credentials)
+    return login(site, machine, address, target.iqn, credentials)
 
 
 def execute(session, lun, cdb, data=b"", in_length=0):
@@ -88,7 +88,8 @@ def watching(site, before, after):
     done, sessions, problems = threading.Event(), {}, []
 
     def poll(index, gateway, address, target, numbers):
-        session = sessions.pop(index, None) or rightful_login(site, gateway, address, target)
+        machine = gateway.machine
+        session = sessions.pop(index, None) or rightful_login(site, machine, address, target)
         if session is None:
             return
         for number in numbers:

@@ -144,6 +144,11 @@ def crash(state, step):
     gateway.run += 1
 
 
+def portal(state, step):
+    _require((step.machine in state.movers) == ("--clean-up" in step))
+    state.movers ^= {step.machine}
+
+
 def outage(state, step):
     _require(step.name not in state.down)
     state.down.add(step.name)
@@ -205,7 +210,7 @@ def nbd(state, step):
 
 _ACTIONS = {
     **{action.__name__: action for action in (export, unexport, take, resize, sessions, activate)},
-    **{action.__name__: action for action in (up, serve, install, stop, crash)},
+    **{action.__name__: action for action in (up, serve, install, stop, crash, portal)},
     **{action.__name__: action for action in (outage, recover, blocklist, create, rename, delete)},
     "connect-script": connect_script,
     "list": lambda _state, _step: None,

@@ -60,6 +60,8 @@ class Site:
         self._sockets = Path(tempfile.mkdtemp(prefix="cg-", dir="/tmp"))  # a short path
         self._namespaces = {machine: namespace for machine, (namespace, _) in hosts.items()}
         self._words = {machine: address for machine, (_, address) in hosts.items()}
+        subnet, _, last = self._words["one"].rpartition(".")
+        self._words["floating"] = f"{subnet}.{int(last) + 128}"
         self._words["long"] = "n" * 223
         self._host_names = {"one": "g1", "admin": "admin"}
         self._homes = {machine: self._sockets / machine for machine in MACHINES}
@@ -80,6 +82,9 @@ class Site:
         for listener in self._listeners:
             listener.close()
         self._route_to_ceph("del", status=None)
+        for machine in self.holders():  # the next seed uses the same namespaces
+            with self.on(machine):
+                run("ip", "address", "flush", "to", self._words["floating"])
         shutil.rmtree(self._sockets, ignore_errors=True)
 
     def on(self, machine):
@@ -167,11 +172,36 @@ class Site:
     def stop(self, step, _state):
         self._end("two", "--kill" in step)
 
-    def crash(self, step, _state):
-        for pid in processes_of(self._daemons[step.machine].pid):
+    def _kill_children(self, name, program):
+        for pid in processes_of(self._daemons[name].pid):
             with contextlib.suppress(OSError):
-                if Path(f"/proc/{pid}/comm").read_text() == "tgtd\n":
+                if Path(f"/proc/{pid}/comm").read_text() == f"{program}\n":
                     os.kill(pid, signal.SIGKILL)
+
+    def crash(self, step, _state):
+        self._kill_children(step.machine, "tgtd")
+
+    def portal(self, step, _state):
+        """With --clean-up, first kills the running command so that it leaves its address."""
+        name, words = f"portal-{step.machine}", ["iscsi", "portal", *step.words]
+        if "--clean-up" not in step:
+            self._start(step.machine, name, words, "following")
+            return
+        self._kill_children(name, "keepalived")
+        self._end(name, kill=True)
+        self.copygate(step.machine, *words)
+        assert step.machine not in self.holders(), "--clean-up has left the address"
+
+    def holders(self):
+        """The machines whose kernels have the floating address."""
+
+        def holds(machine):
+            with self.on(machine), socket.socket() as probe, contextlib.suppress(OSError):
+                probe.bind((self._words["floating"], 0))
+                return True
+            return False
+
+        return [*filter(holds, MACHINES)]
 
     def _route_to_ceph(self, verb, status=0):
         """The Ceph cluster is shared with other seeds, so its outage is a lost route."""

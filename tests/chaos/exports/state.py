@@ -8,6 +8,7 @@ INITIATORS = tuple(f"iqn.2026-11.test:{name}" for name in "xyz")
 LOOPBACK, WILDCARD = "127.0.0.1", "0.0.0.0"  # noqa: S104 - in a private network namespace
 OCCUPIED = f"{LOOPBACK}:3299"
 """Another program listens here on every machine."""
+FLOATING_ADDRESS, FLOATING_PORTAL = "{floating}/24", "{floating}:3260"
 UP_VOLUME = "boot"
 FIRST_SIZE = 8 << 20
 
@@ -83,6 +84,7 @@ class Target:
     mutual: tuple[str, str] | None = None
     discovery_chap: bool = False
     anyone: bool = False
+    floating: bool = False
 
     def number_of(self, volume):
         return next((number for number, lun in self.luns.items() if lun.uid == volume.uid), None)
@@ -110,6 +112,7 @@ class State:
     gateways: dict[str, Gateway] = field(default_factory=dict)
     installed: dict[str, str] = field(default_factory=dict)  # each machine's gateway
     lun_owners: dict[str, dict[int, int]] = field(default_factory=dict)  # by target name and LUN
+    movers: set[str] = field(default_factory=set)  # the machines that run `iscsi portal`
     down: set[str] = field(default_factory=set)  # pools
     created: int = 0
 
@@ -143,6 +146,14 @@ class State:
         """The target's running gateways."""
         return [self.gateways[name] for name in target.paths if self.gateways[name].running]
 
+    def floating_target(self):
+        return next((target for target in self.targets.values() if target.floating), None)
+
+    def possible_holders(self):
+        """The gateways that may have the floating address, by machine."""
+        gateways = self.serving(target) if (target := self.floating_target()) else ()
+        return {one.machine: one for one in gateways if one.machine in self.movers}
+
     def is_down(self, uid):
         return self.volumes[uid].pool in self.down
 
@@ -154,7 +165,7 @@ class State:
             self.volumes[lun.uid].release()
 
     def addresses(self, target, gateway):
-        """Where a host reaches the target through the gateway."""
+        """Where a host reaches the target through the gateway, without a floating address."""
         own = (LOOPBACK, f"{{{gateway.machine}}}")
         return [
             f"{host}:{port_of(portal)}"

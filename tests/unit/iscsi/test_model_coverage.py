@@ -4,7 +4,7 @@
 from itertools import product
 
 import click
-from chaos.exports.draw import draw
+from chaos.exports.draw import FLOATING, draw
 from chaos.exports.model import predict
 from chaos.exports.state import State
 
@@ -36,6 +36,23 @@ def reuses_a_group(seed):
 
 def test_a_seed_of_the_short_run_gives_a_port_group_to_another_gateway():
     assert any(map(reuses_a_group, (1, 2)))
+
+
+def test_the_short_run_converts_an_export_to_a_floating_address():
+    def converts(seed):
+        state = State()
+        for step in accepted_steps(seed):
+            if "--floating" in step:
+                return state.target_of(state.volume(step.name)) is not None
+            state, _ = predict(state, step)
+        return False
+
+    assert any(map(converts, (1, 2)))
+
+
+def test_the_floating_phase_can_be_omitted():
+    words = {word for step in draw(1, 40, [FLOATING]) for word in (step.action, *step.words)}
+    assert not words & {"portal", "--floating"}
 
 
 def test_every_option_of_every_command_is_drawn():
