@@ -51,12 +51,13 @@ def configuration(instances: Set[Instance], folder: Path) -> str:
     """A file has each priority, so that a change needs no reload.
 
     An IPv6 address is deprecated, so that outgoing connections do not use it. A gateway without
-    peers advertises to itself, because keepalived would otherwise use multicast.
+    peers advertises to the floating address: keepalived would otherwise use multicast, and it logs
+    a warning for each advertisement that it receives from itself.
     """
     text = "global_defs {\n  vrrp_version 3\n  max_auto_priority -1\n}\n"
     for one in sorted(instances, key=lambda one: one.ip.packed):
         lifetime = " preferred_lft 0" if one.ip.version == 6 else ""
-        peers = "".join(f"    {peer}\n" for peer in one.peers or [one.source])
+        peers = "".join(f"    {peer}\n" for peer in one.peers or [one.ip])
         text += f"""\
 track_file {one.ip} {{
   file "{_priority_file(folder, one.ip)}"
