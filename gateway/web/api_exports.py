@@ -41,6 +41,7 @@ class ExportSettings(Body):
     anyone: bool | None = None
     all_gateways: bool = False
     network: str | None = None
+    floating: str | None = None
 
 
 def find(user: User, name: str) -> ExportConnections | None:

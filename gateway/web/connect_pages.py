@@ -37,9 +37,14 @@ def _networks(user: User, path: str = "") -> list[Choice]:
     return gateway_portals.networks(user.session, target)
 
 
-def _former_gateway(user: User, path: str) -> str | None:
+def _former(user: User, path: str) -> dict[str, str]:
+    """The setting that places the volume's last export: its floating address, or a gateway."""
     record = former_export(user.session, path, as_before=True)
-    return record.gateways[0].gateway if record and record.gateways else None
+    if not record or not record.gateways:
+        return {}
+    if record.floating:
+        return {"floating": record.floating}
+    return {"gateway": record.gateways[0].gateway}
 
 
 @router.get("/connect")
@@ -88,7 +93,7 @@ def connect_volume(
         script=script,
         problem=problem,
         writers=[] if exported else namespace.clients(user.session, path, writers=True),
-        former=_former_gateway(user, path) if user.is_admin and not exported else None,
+        former=_former(user, path) if user.is_admin and not exported else None,
         targets=list_exports(user.session)[1] if user.is_admin and not exported else (),
         pools=pool_names(user) if user.is_admin and exported else (),
         networks=_networks(user, path),

@@ -26,8 +26,9 @@ function valueOf(field) {
 function valuesOf(form) {
   const values = JSON.parse(form.dataset.values ?? "{}");
   for (const field of form.querySelectorAll("[name]")) values[field.name] = valueOf(field);
+  if (values.floating) Object.assign(values, { gateway: "", portals: "", network: "", reached: values.floating.split("/")[0] });
   // The form states who will have access, which replaces the command's confirmation.
-  if (values.portals || values.network) values.allow_remote = !LOOPBACK.test(values.portals);
+  if (values.portals || values.network || values.floating) values.allow_remote = !LOOPBACK.test(values.portals);
   values.all_gateways = Boolean(values.network);
   return values;
 }
@@ -60,7 +61,7 @@ function update(form) {
   for (const part of form.querySelectorAll("[data-if]")) {
     const value = values[part.dataset.if.replace("!", "")];
     part.hidden = Boolean(value?.length ?? value) === part.dataset.if.startsWith("!");
-    for (const field of part.querySelectorAll("input")) field.disabled = part.hidden;
+    for (const field of part.querySelectorAll("input")) field.disabled = Boolean(field.closest("[data-if][hidden]"));
   }
   for (const field of form.querySelectorAll("[data-size]")) field.setCustomValidity(sizeProblem(field.value.trim()));
   const typed = form.querySelector("[data-confirm]");
