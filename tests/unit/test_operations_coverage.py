@@ -88,6 +88,7 @@ OTHERWISE = {
     "fs mount": ("fs", '"fs", "mount"'),
     "fs serve": ("fs", '"fs", "serve"'),
     "fs set, filesystems.set": ("fs", 'fs("set"'),
+    "iscsi portal": ("exports", '"iscsi", "portal"'),
     "iscsi resize, exports.resize": ("exports", '"resize"'),
     "iscsi serve": ("exports", '"iscsi", "serve"'),
     "iscsi take, exports.take_over": ("exports", '"take"'),
