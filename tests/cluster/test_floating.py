@@ -190,7 +190,7 @@ def test_standbys_are_healthy_and_cannot_take_the_lun(site, volume, target):
 
 
 def test_login_waits_for_the_takeover(site, target):
-    with hanging(site.daemons[STORE]["mds"]), pytest.raises(OSError, match="timed out|closed"):
+    with hanging(site.daemons[STORE]["mds"]), pytest.raises(OSError, match=r"timed out|closed"):
         RawSession(portal(), target, isid=2, timeout_s=2)
     with wait_until(lambda: _try_login(target), "a login") as session:
         assert _write(session) == scsi.GOOD

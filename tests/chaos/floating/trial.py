@@ -43,7 +43,7 @@ class _Sweep:
         await eventually(lambda: self._rounds >= goal, "a whole sweep", limits=2)
 
     async def _work(self) -> None:
-        for self._rounds in itertools.count():  # noqa: B020
+        for self._rounds in itertools.count():
             for offset in _PLACES:
                 start = time.monotonic()
                 found = int.from_bytes(await self._disk.read(offset, SECTOR), "big")
