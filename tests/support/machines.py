@@ -59,6 +59,11 @@ copygate system-files --install
 systemd-sysusers
 systemctl daemon-reload
 """
+_REINSTALL = """
+marker=$(echo /opt/copygate/lib/python3*/site-packages/gateway/__init__.py)
+cp $marker /run/marker
+mount --bind /run/marker $marker
+"""
 
 
 def shared_root():
@@ -152,6 +157,8 @@ class Network:
 class Machine:
     def __init__(self, network, number, name, packages):
         self.number, self.name, self.address = number, name, f"10.0.0.{number}"
+        self.dropped = _DROPPED
+        """The capabilities that it lacks from its next boot, in the words of setpriv."""
         self._network, self._packages, self._process = network, packages, None
         self._home = network.directory / f"machine{len(network.machines)}-{number}"
         for directory in ("changes/etc", "work", "root", "disks"):
@@ -174,12 +181,19 @@ class Machine:
         for number in range(1, disks + 1):
             self.add_disk(f"/mnt/d{number}")
 
-    def install(self, packages):
+    def install(self, packages, words="etcd-server"):
         copy = self._home / "disks/packages"
         shutil.rmtree(copy, ignore_errors=True)
         unused = shutil.ignore_patterns("debug", "*.tar", "copygate-fio_*")  # there is no fio
         shutil.copytree(packages, copy, ignore=unused)
-        self.run("apt-get install --yes /disks/packages/copygate*.deb etcd-server")
+        self.run(f"apt-get install --yes /disks/packages/copygate*.deb {words}")
+
+    def upgrade(self):
+        """Installs the network's packages, even again. A checkout is only marked as new."""
+        if self._network.packages is None:
+            self.run(_REINSTALL)
+        else:
+            self.install(self._network.packages, "--reinstall")
 
     def add_disk(self, path, fstab=True):
         """Mounts an empty directory of the host, and returns its path on the machine."""
@@ -212,6 +226,7 @@ class Machine:
         network.shell(f"ip link delete port{self.number}", check=False)
         command = [*network.enter, *_WITH_PARENT, *_CONFINED, "unshare", "--net"]
         command += ["sh", "-ec", _CONNECT, "-", self.number, network.pid, network.cgroup]
+        command += ["setpriv", "--bounding-set", self.dropped]
         command += ["unshare", "--mount", "--uts", "--ipc", "--cgroup", "--pid", "--fork"]
         command += ["--kill-child", SCRIPTS / "boot.sh", network.root, self._home, network.shared]
         with (self._home / "console").open("a") as log:

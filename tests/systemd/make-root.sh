@@ -12,7 +12,7 @@ mirror=$(apt-get indextargets --format '$(CODENAME) $(ORIGIN) $(REPO_URI)' 'Crea
     echo 'APT::Install-Recommends "false";'
 } >"$root.apt.conf"
 packages=(systemd-sysv dbus iproute2 procps adduser openssl ca-certificates curl python3 fuse3
-    libnbd-bin qemu-utils nbdkit nbdkit-plugin-python libisal2 liburing2)
+    libnbd-bin qemu-utils nbdkit nbdkit-plugin-python libisal2 liburing2 keepalived)
 # The maintainer scripts of tgt and etcd are part of the test, so these are only downloaded.
 # Each machine unpacks all that the cache has, so the installed packages leave it first.
 unshare --mount --pid --fork --mount-proc mmdebstrap --quiet --mode=root --variant=apt \

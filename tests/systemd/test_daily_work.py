@@ -21,11 +21,6 @@ from support.waiting import LIMIT_S, wait_until
 pytestmark = pytest.mark.timeout(40 * LIMIT_S)
 
 RECONNECT_S = 15
-REINSTALL = """
-marker=$(echo /opt/copygate/lib/python3*/site-packages/gateway/__init__.py)
-cp $marker /run/marker
-mount --bind /run/marker $marker
-"""
 ORDER = ["mds", *(f"chunkserver@disk{n + 1}" for n in range(DISKS)), "fs", "iscsi", "web"]
 GUEST = "nbd+unix:///guest?socket=/run/copygate/nbd.sock"
 
@@ -120,19 +115,12 @@ def restarts(machine):
     return {unit: span for unit, span in zip(ORDER, spans, strict=True) if span[0]}
 
 
-def install(network, machine):
-    if network.packages:
-        machine.install(network.packages)
-    else:
-        machine.run(REINSTALL)
-
-
 def upgrade(network, machines):
     one, two, three, four = machines
     began_us = time.monotonic() * 1e6
-    each((one, four), lambda machine: install(network, machine))
+    each((one, four), lambda machine: machine.upgrade())
     if not network.packages:  # the versions are equal, so only an installation shows what is older
-        each((two, three), lambda machine: install(network, machine))
+        each((two, three), lambda machine: machine.upgrade())
 
     four.run("systemctl stop copygate-chunkserver@disk2")
     wait_until(lambda: not one.status()["ready"], interval=1)
@@ -146,7 +134,7 @@ def upgrade(network, machines):
         assert "copygate-setup" in machine.copygate("setup --restart")["steps"][-1]
     assert [unit for unit, span in restarts(one).items() if span[0] > began_us] == ["mds"]
     if network.packages:
-        each((two, three), lambda machine: install(network, machine))
+        each((two, three), lambda machine: machine.upgrade())
     each((two, three), lambda machine: machine.copygate("setup --restart"))
     for machine in machines:
         pending = "test -e /var/lib/copygate-setup/restart-deferred"

@@ -113,8 +113,13 @@ def test_one_machine_grows_to_three_and_survives_the_loss_of_the_first(network):
             assert "copygate-backup on node1 failed" in " ".join(two.status()["warnings"])
             one.run("mount /mnt/backups; systemctl restart copygate-backup")
 
+            one.copygate("volume create floats 1G")
+            one.copygate("iscsi export floats --floating 10.0.0.50/24 --anyone")
+
             one.cut()
             load.check()
+            has_address = "ip address | grep -F 10.0.0.50/"
+            wait_until(lambda: any(m.succeeds(has_address) for m in (two, three)), "a holder")
             two.copygate("volume create vol2 1G")
             assert two.copygate("web login")
 
