@@ -415,6 +415,12 @@ uint64_t bs_command_remaining_ms(const struct bs_command *command) {
     return 1000;
 }
 
+// No LUN here has a floating address.
+struct bs_status bs_lun_refusal(const struct bs_lun *lun, struct bs_status status) {
+    assert_false(lun->only_path);
+    return status;
+}
+
 // Only a command's own session aborts it here.
 int bs_finish(struct scsi_cmd *cmd, struct bs_status status) {
     if (status.status != SAM_TASK_ABORTED)
@@ -469,6 +475,11 @@ void host_set_reserver(struct bs_lun *lun, uint64_t session) {
 uint64_t host_next_session(const struct bs_lun *lun, uint64_t previous) {
     (void)lun;
     return previous < SESSIONS ? previous + 1 : BS_NO_NEXUS;
+}
+
+void host_close_sessions(struct bs_lun *lun) {
+    (void)lun;
+    fail_msg("a LUN without a floating address has closed its sessions");
 }
 
 void host_attention(struct bs_lun *lun, uint64_t session, uint16_t code) {
