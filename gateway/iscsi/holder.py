@@ -8,7 +8,7 @@ import asyncio
 import contextlib
 import logging
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -24,6 +24,8 @@ log = logging.getLogger("gateway.iscsi")
 
 LOOK_S = 0.5
 PEERS_S = 2.0
+SPREAD_S = PEERS_S + 1.0
+"""The other gateways know of a connection this long after it was first reported."""
 UNIT_SILENCE_S = 5.0
 RELEASE_S = 3.0
 REMOVAL_S = 15.0
@@ -80,6 +82,8 @@ class Holder:
         self._unit_problem = ""
         self._problems: Mapping[str, str] = {}
         self._is_releasing = False
+        self._spread_s = 0.0
+        """When the other gateways know of the newest connection."""
 
     def follow(self, records: Sequence[ExportRecord]) -> None:
         """Takes all exports."""
@@ -150,6 +154,8 @@ class Holder:
     async def release(self) -> None:
         """Passes the addresses on. A host that lost its connection first would find the portal
         closed, and wait for seconds before its next attempt."""
+        self._look_at_hosts(self._addresses)
+        await asyncio.sleep(self._spread_s - time.monotonic())
         self._is_releasing = True
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(RELEASE_S):
@@ -161,12 +167,18 @@ class Holder:
         while True:
             await asyncio.sleep(LOOK_S)
             self._look(addresses.assigned() if self._addresses else set())
-            for ip, address in self._addresses.items():
-                if address.held_since_s is not None or address.hosts:
-                    hosts = addresses.connections(ip, rules.DEFAULT_PORT)
-                    if hosts != address.hosts:
-                        address.hosts = hosts
-                        self._on_change()
+            self._look_at_hosts(
+                ip for ip, a in self._addresses.items() if a.held_since_s is not None or a.hosts
+            )
+
+    def _look_at_hosts(self, ips: Iterable[str]) -> None:
+        for ip in ips:
+            address, hosts = self._addresses[ip], addresses.connections(ip, rules.DEFAULT_PORT)
+            if not set(hosts).issubset(address.hosts):
+                self._spread_s = time.monotonic() + SPREAD_S
+            if hosts != address.hosts:
+                address.hosts = hosts
+                self._on_change()
 
     def _look(self, assigned: set[str]) -> None:
         for ip, address in self._addresses.items():

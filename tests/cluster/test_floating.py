@@ -13,6 +13,7 @@ import os
 import signal
 import socket
 from asyncio import to_thread
+from functools import partial
 
 import pytest
 from chaos.floating import site as sites
@@ -260,6 +261,17 @@ async def test_silent_connections_are_reset(site, volume, target, host):
             idle = [sessions.enter_context(RawSession(portal(), target, isid=n)) for n in range(16)]
             await _power_off_holder(site, volume, after_acknowledging=True)
             await eventually(lambda: all(map(_is_reset, idle)), "the resets", interval=0.1)
+
+
+async def test_planned_stop_resets_a_connection_that_has_just_begun(site, target):
+    """The services stop in systemd's order."""
+    for _ in range(3):  # the successor may hear of the connection by chance
+        holder = await to_thread(site.holder)
+        with RawSession(portal(), target) as session:
+            for name in ("portal", "iscsi"):
+                await to_thread(site.daemons[holder][name].stop)
+            await boot(site, holder)
+            await eventually(partial(_is_reset, session), "the reset", interval=0.1)
 
 
 @contextlib.asynccontextmanager
