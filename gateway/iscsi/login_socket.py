@@ -13,6 +13,7 @@ TEXT_MAX = 8192
 TRANSIT, TO_OPERATIONAL = 0x80, 0x81
 AUTHENTICATION_FAILED, SERVICE_UNAVAILABLE = 0x0201, 0x0301
 _LOGIN, _RESPONSE, _OPCODE, _STAGE = 0x03, 0x23, 0x3F, 0x0C
+_ESTABLISHED = b"\x01"
 
 
 @dataclass(frozen=True)
@@ -37,6 +38,11 @@ class LoginSocket:
     def __init__(self, connection: socket.socket) -> None:
         self.connection = connection
         self.responses = 0
+
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether the initiator has closed the connection, even behind an unread request."""
+        return self.connection.getsockopt(socket.SOL_TCP, socket.TCP_INFO, 1) != _ESTABLISHED
 
     async def peek(self) -> Request:
         """The next request. It stays in the socket, so tgtd can still read it."""

@@ -107,6 +107,9 @@ class Portals:
                     named = [one for one in self._members if one.wanted.iqn == name]
                     if self._await_luns and any(one.wanted.floating for one in _at(portal, named)):
                         await self._await_luns(name)
+                        # tgtd would let it replace the session of the host's next attempt.
+                        if login.is_abandoned:
+                            return
                     # Any tgtd refuses a name that is not its own, and logs that.
                     targets = _at(portal, named) or _at(portal, list(self._members))
                     await self._hand_over(login, request, portal, targets, {})
