@@ -136,6 +136,7 @@ NEEDS = {
 # The commands whose --json output is not listed, by reason.
 NOT_RUN = {
     "is a daemon": ("backup serve", "chunkserver", "csi", "fs serve", "iscsi serve", "nbd serve"),
+    "is a daemon that changes the machine's addresses": ("iscsi portal",),
     "prints no JSON": ("completion",),
     "has the names of pages as its keys": ("manual",),
     "needs a block device driver of the kernel": ("attach", "attached", "detach"),
