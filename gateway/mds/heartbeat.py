@@ -146,6 +146,14 @@ class Heartbeats:
 
     async def _heartbeat(self, request: Any, _: bytes, peer: Peer) -> Reply:
         context = self._context
+        record = context.table.servers.get(request.chunkserver_id)
+        if record is None or (record.uuid, record.start_id) != (request.uuid, request.start_id):
+            return await self._answer(request, peer)  # no sign of life of that chunkserver
+        with context.liveness.serving(record.id, context.now_ms):
+            return await self._answer(request, peer)
+
+    async def _answer(self, request: Any, peer: Peer) -> Reply:
+        context = self._context
         self._refuse_stale(request)
         if not context.age.fit or not context.age.confirmed:
             zone = context.holder_zone(request.chunkserver_id)
@@ -184,7 +192,7 @@ class Heartbeats:
         async with self._turns:
             response = await context.run(transaction)
         if response is None:
-            return await self._heartbeat(request, _, peer)
+            return await self._answer(request, peer)
         known = request.assignment_revision if request.HasField("assignment_revision") else None
         if known != response.assignment_revision:
             await context.run(

@@ -27,6 +27,8 @@ log = logging.getLogger(__name__)
 CHECK_PERIOD_S = 86_400
 CHECK_PAUSE = 9
 """Between two steps of what looks at many records: so many times as long as a step takes."""
+TICK_S = 0.25
+"""A pause of the process is measured with this precision."""
 
 
 class Housekeeping:
@@ -59,7 +61,15 @@ class Housekeeping:
                 self._context.config.schedule_interval_s
             ),
             "metadata verification": self._check_always(),
+            "the measurement of pauses": self._excuse_always(),
         }
+
+    async def _excuse_always(self) -> None:
+        context = self._context
+        while True:
+            due = time.monotonic() + TICK_S
+            await asyncio.sleep(TICK_S)
+            context.liveness.excuse(int((time.monotonic() - due) * 1000), context.now_ms())
 
     async def _sweep(self) -> None:
         """Marks sessions that ran out."""

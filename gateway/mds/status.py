@@ -51,17 +51,12 @@ class _View:
     """Nobody is known to be offline yet."""
 
 
-def _responding(liveness: Liveness, now_ms: int) -> frozenset[int]:
-    """A chunkserver is shown as down after three missed heartbeats. The scheduler waits longer."""
-    return liveness.reporting(now_ms, min(liveness.timeout_ms, liveness.leader_timeout_ms))
-
-
 def _awaited(servers: changes.Servers, liveness: Liveness, now_ms: int) -> frozenset[int]:
     """The chunkservers that count towards a majority, including those that only just fell silent.
     A copyset without a majority is one that an operator may force."""
     return frozenset(
         i
-        for i in liveness.reporting(now_ms).intersection(servers.records)
+        for i in (liveness.reporting(now_ms) | servers.reporting).intersection(servers.records)
         if servers.records[i].port != changes.NO_PORT and not servers.records[i].disk_error
     )
 
@@ -76,14 +71,14 @@ def _stopped(liveness: Liveness) -> dict[tuple[int, int], list[int]]:
 
 
 def _view(txn: Transaction, liveness: Liveness, now_ms: int) -> _View:
-    servers = chunkservers.servers(txn, _responding(liveness, now_ms))
+    servers = chunkservers.servers(txn, liveness.responding(now_ms))
     return _View(
         servers,
         {p.logical_pool_id: p.replicas for p in pool.scan(txn)},
         servers.reporting,
         _awaited(servers, liveness, now_ms),
         _stopped(liveness),
-        liveness.leaders(now_ms),
+        liveness.leaders(now_ms, servers.reporting),
         liveness.lags,
         starting=liveness.unknown_ms(now_ms) > 0,
     )
@@ -225,7 +220,7 @@ def _count(
 ) -> _Counts:
     """As _copyset judges them, for all. Most are well: only those are looked at of which a member
     or the leader may not be."""
-    leads = liveness.leads(now_ms)
+    leads = liveness.leads(now_ms, servers.reporting)
     presences = {i: liveness.seen[i] for i in leads}
     full = {i for i, presence in list(liveness.seen.items()) if not presence.has_room}
     records, reporting = servers.records, servers.reporting
@@ -296,7 +291,7 @@ def summary(
     txn: Transaction, liveness: Liveness, now_ms: int, table: CopysetTable
 ) -> cl.CopysetSummary:
     """How the copysets are."""
-    servers = chunkservers.servers(txn, _responding(liveness, now_ms))
+    servers = chunkservers.servers(txn, liveness.responding(now_ms))
     return _count(servers, liveness, now_ms, table).summary
 
 
@@ -323,7 +318,7 @@ def status(
     """The whole cluster; sessions and version are added by the caller."""
     volumes, allocated = tree.totals(txn)
     servers = changes.Servers(
-        lambda: dict(sorted(table.servers.items())), lambda: _responding(liveness, now_ms)
+        lambda: dict(sorted(table.servers.items())), lambda: liveness.responding(now_ms)
     )
     replicas = pool.replicas(txn)
     counts, held = _count(servers, liveness, now_ms, table), table.held()
@@ -354,7 +349,9 @@ def status(
             continue
         presence = liveness.seen.get(record.id)
         state = liveness.state(record.id, now_ms)
-        if state is State.ONLINE and record.id not in servers.reporting:
+        if record.id in servers.reporting:
+            state = State.ONLINE
+        elif state is State.ONLINE:
             state = State.UNSTABLE
         line = response.chunkservers.add(
             id=record.id,

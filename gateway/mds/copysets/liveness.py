@@ -6,7 +6,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import enum
-from collections.abc import Iterable, Mapping, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 
@@ -61,6 +62,8 @@ class Presence:
     unreachable: str = ""
     """Why its own new connections to its address fail."""
     transport: Transport | None = None
+    excused_ms: int = 0
+    """The part of its silence since ``seen_ms`` that this server has caused."""
     _by_copyset: dict[CopysetKey, cl.CopysetReport] | None = field(default=None, init=False)
 
     @property
@@ -117,6 +120,8 @@ class Liveness:
     """The chunkservers that said what is in ``led``."""
     _leads: dict[int, set[CopysetKey]] = field(default_factory=dict)
     """The same by chunkserver, as far as it has not said since that it does not lead any more."""
+    _waiting: Counter[int] = field(default_factory=Counter)
+    """By chunkserver: its heartbeats that have arrived and are not answered yet."""
     _news: asyncio.Event = field(default_factory=asyncio.Event)
 
     def __post_init__(self) -> None:
@@ -178,6 +183,34 @@ class Liveness:
         """Those that were heard of within ``timeout_ms``, else the time for a heartbeat."""
         longest = self.timeout_ms if timeout_ms is None else timeout_ms
         return frozenset(i for i, p in list(self.seen.items()) if now_ms - p.seen_ms < longest)
+
+    def responding(self, now_ms: int) -> frozenset[int]:
+        """Those that the status shows as up: they have not missed three heartbeats. The delays of
+        this server do not count."""
+        limit = min(self.timeout_ms, self.leader_timeout_ms)
+        return frozenset(
+            i
+            for i, p in list(self.seen.items())
+            if self._waiting[i] or now_ms - p.seen_ms - p.excused_ms < limit
+        )
+
+    @contextlib.contextmanager
+    def serving(self, chunkserver_id: int, now_ms: Callable[[], int]) -> Iterator[None]:
+        """Encloses the handling of a heartbeat. The chunkserver sends no other one meanwhile."""
+        self._waiting[chunkserver_id] += 1
+        try:
+            yield
+        except asyncio.CancelledError:  # its call has timed out
+            if presence := self.seen.get(chunkserver_id):
+                presence.excused_ms = now_ms() - presence.seen_ms
+            raise
+        finally:
+            self._waiting[chunkserver_id] -= 1
+
+    def excuse(self, paused_ms: int, now_ms: int) -> None:
+        """This server has not run for so long, and could receive no heartbeat."""
+        for presence in self.seen.values():
+            presence.excused_ms = min(presence.excused_ms + paused_ms, now_ms - presence.seen_ms)
 
     def refusal(self, disk: str, now_ms: int) -> str | None:
         """Why a start of the disk was refused lately."""
@@ -246,20 +279,20 @@ class Liveness:
         full = {i for i, presence in list(self.seen.items()) if not presence.has_room}
         return frozenset(i for i in chunkserver_ids if i not in full and self.is_online(i, now_ms))
 
-    def leads(self, now_ms: int) -> dict[int, AbstractSet[CopysetKey]]:
+    def leads(
+        self, now_ms: int, among: Iterable[int] | None = None
+    ) -> dict[int, AbstractSet[CopysetKey]]:
         """By chunkserver: the copysets that it leads. Of two that say so the one with the higher
-        term does: the other has not noticed yet."""
-        return {
-            i: self._leads[i]
-            for i, presence in list(self.seen.items())
-            if now_ms - presence.seen_ms < self.leader_timeout_ms
-        }
+        term does: the other has not noticed yet. ``among`` replaces the chunkservers that were
+        heard of within ``leader_timeout_ms``."""
+        among = self.reporting(now_ms, self.leader_timeout_ms) if among is None else among
+        return {i: self._leads[i] for i in among}
 
-    def leaders(self, now_ms: int) -> dict[CopysetKey, Leader]:
+    def leaders(self, now_ms: int, among: Iterable[int] | None = None) -> dict[CopysetKey, Leader]:
         """The copysets that have a leader."""
         return {
             key: Leader(chunkserver_id, self.led[key])
-            for chunkserver_id, keys in self.leads(now_ms).items()
+            for chunkserver_id, keys in self.leads(now_ms, among).items()
             for key in list(keys)
         }
 

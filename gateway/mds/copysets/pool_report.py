@@ -82,6 +82,7 @@ def _add_space(
     room: Counter[str] = Counter()
     scarce: Counter[str] = Counter()
     silence_ms = min(liveness.timeout_ms, liveness.leader_timeout_ms)
+    responding = liveness.responding(now_ms)
     report.free_known = True
     for record in servers:
         zone, presence = changes.zone_of(record), liveness.seen.get(record.id)
@@ -90,7 +91,7 @@ def _add_space(
         report.raw_used_bytes += presence.used_bytes if presence else record.used_bytes
         if presence is None:
             report.free_known &= now_ms - liveness.started_ms >= silence_ms
-        elif presence.has_room and now_ms - presence.seen_ms < silence_ms:
+        elif presence.has_room and record.id in responding:
             room[zone] += presence.room_bytes
             if is_critical(presence.room_bytes, presence.capacity_bytes):
                 scarce[zone] += presence.room_bytes

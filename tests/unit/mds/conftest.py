@@ -79,6 +79,7 @@ def _long_deadlines(monkeypatch: pytest.MonkeyPatch) -> None:
     """These run on the real clock, and their expiry changes a result."""
     monkeypatch.setattr("gateway.client.link.PROBE_TIMEOUT_S", LIMIT_S)
     monkeypatch.setattr("gateway.mds.conditions.LOAD_S", LIMIT_S)
+    monkeypatch.setattr("gateway.mds.housekeeping.TICK_S", 3600)
 
 
 @pytest.fixture
