@@ -83,7 +83,8 @@ def register(
     if known and (record.ip, record.port) != (request.ip, request.port):
         copysets.tell_everybody(txn)
     _note(txn, record, request, disk)
-    if copysets_per_chunkserver:
+    # For one that returns, the heartbeat decides. It also counts the chunkservers that are down.
+    if copysets_per_chunkserver and not known:
         make_copysets(
             txn, pool_of(record), reporting | {record.id}, copysets_per_chunkserver, tight
         )

@@ -210,3 +210,18 @@ async def test_replica_count_is_followed_in_both_directions(single):
     await single.settle()
     assert {len(group.voters) for group in single.groups.values()} == {1}
     assert sorted(disk.used // GIB for disk in single.disks.values()) == [20, 20, 40]
+
+
+async def test_return_of_a_machine_creates_no_copysets(mds):
+    model = await Model(mds).start(8, default=3)
+    for zone, gib in (("a", 400), ("b", 400), ("c", 400), ("d", 100), ("d", 100), ("e", 100)):
+        await model.add(zone, gib=gib)
+    await model.settle()
+    before = len(await mds.client.list_copysets())
+    for disk in model.disks.values():
+        mds.clock.move(5)
+        for other in model.disks.values():
+            other.alive = other.zone != "a"
+        await model.beat()
+        await disk.register(disk)
+    assert len(await mds.client.list_copysets()) == before
