@@ -17,6 +17,9 @@ ANSWER_S = 60
 TEXT_MAX, DEVICES_MAX = 255, 64
 _LIFE_LEFT = re.compile(r"Wear_Leveling_Count|Media_Wearout_Indicator|.*Life(time)?_(Left|Remain)")
 """ATA attributes whose normalized value falls from 100 to 0."""
+_PENDING = ("Current_Pending_Sector", "Pending_Sector_Count")
+"""The names of ATA attribute 197 where it counts unreadable sectors. Its other names in smartctl's
+database stand for totals that never fall, or for values that healthy disks report too."""
 
 Json = Mapping[str, Any]
 
@@ -79,7 +82,7 @@ def _failures(smart: Json) -> Iterator[str]:
         causes += filter(None, [status.get("scsi", {}).get("ie_string")])
         yield "SMART check failed" + f" ({', '.join(causes).replace('_', ' ')})" * bool(causes)
     for one in _attributes(smart):
-        if one["name"] == "Current_Pending_Sector" and one["raw"]["value"]:
+        if one["name"] in _PENDING and one["raw"]["value"]:
             yield f"{one['raw']['value']} unreadable sectors"
 
 

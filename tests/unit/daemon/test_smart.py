@@ -47,6 +47,22 @@ def test_failure_names_its_cause():
     assert "volatile memory backup failed" in judge(sample(FAILED_NVME)).reason
 
 
+@pytest.mark.parametrize(
+    ("name", "health"),
+    [
+        ("Current_Pending_Sector", "failing"),
+        ("Pending_Sector_Count", "failing"),  # Intel
+        ("Current_Pending_ECC_Cnt", "good"),  # a healthy Crucial MX500 reports 1 now and then
+        ("Total_Pending_Sectors", "good"),  # it never falls
+    ],
+)
+def test_pending_sectors_count_by_what_the_vendor_means(name, health):
+    output = sample("smart-ata")
+    [attribute] = (one for one in output["ata_smart_attributes"]["table"] if one["id"] == 197)
+    attribute["name"], attribute["raw"]["value"] = name, 1
+    assert judge(output).health == health
+
+
 @pytest.mark.parametrize(("used", "health"), [(89, "good"), (90, "worn"), (255, "worn")])
 def test_disk_is_worn_near_the_end_of_its_endurance(used, health):
     nvme, sas = sample(WORN_NVME), sample("smart-scsi")
