@@ -131,7 +131,8 @@ class Pools:
                 hint="see: copygate pool list",
             )
         servers = [server for server in status.chunkservers if server.pool == name]
-        obstacles = [problem.what for problem in faults.silent(servers)]
+        silent = faults.silent(replace(status, chunkservers=tuple(servers)))
+        obstacles = [problem.what for problem in silent]
         obstacles += [
             f"the disk of chunkserver {server.id} is {server.space.state}"
             for server in servers

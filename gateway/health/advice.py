@@ -7,7 +7,7 @@ import shlex
 from collections import Counter
 from collections.abc import Iterator
 
-from gateway.health import faults
+from gateway.health import faults, outages
 from gateway.health.condition import CEPH_FULL, THEN
 from gateway.health.scrub import BadBlock
 from gateway.health.status import Status
@@ -38,8 +38,8 @@ def severity(status: Status) -> str:
 
 
 def _etcd_refuses(status: Status) -> bool:
-    problems = [member.problem or "" for member in status.etcd]
-    return all(problems) and any(text.startswith(faults.REFUSES_WRITES) for text in problems)
+    members = status.etcd
+    return all(one.problem for one in members) and any(one.refuses_writes for one in members)
 
 
 def headline(status: Status) -> str:
@@ -111,7 +111,9 @@ def steps(status: Status) -> list[str]:
 
 def _cluster(status: Status) -> list[str]:
     connections = [fault.hint for fault in faults.of_connections(status) if fault.hint][:SHOWN]
-    found = [*_metadata(status), *connections, *_disks(status), *_space(status), *_pools(status)]
+    machines = [outages.remedy(status, one) for one in outages.find(status)[:SHOWN]]
+    found = [*_metadata(status), *machines, *connections, *_disks(status), *_space(status)]
+    found += _pools(status)
     found += [fault.hint for fault in faults.of_repair(status) if fault.hint][:SHOWN]
     found += (fault.hint for fault in faults.of_file_services(status) if fault.hint)
     return found or ["wait for the replicas to catch up: copygate copyset list --unhealthy"]
@@ -132,21 +134,26 @@ def _metadata(status: Status) -> Iterator[str]:
         yield "start the correct metadata server, or run: copygate mds recover"
     if status.damaged_records:
         yield "recover the damaged records: copygate mds recover"
+    of_dead_machines = outages.services_of(outages.find(status))
     for server in status.metadata_servers:
-        if server.problem:
+        if server.problem and server.address not in of_dead_machines:
             yield f"start the metadata server at {server.address}: {server.problem}"
     for member in status.etcd:
-        if member.problem:
+        if member.problem and member.address not in of_dead_machines:
             yield f"check the etcd member at {member.address}: {member.problem}"
+            if outages.setup_path(status, status.chunkservers) and not member.refuses_writes:
+                yield (
+                    "if its directory /var/lib/copygate-etcd is lost or damaged: stop "
+                    "copygate-etcd, empty the directory, then run on that machine: copygate setup"
+                )
     if status.zones_missing and not status.not_fit:  # else it does not know them yet
         yield f"start chunkservers in {status.zones_missing} more zones, such as other machines"
 
 
 def _pools(status: Status) -> Iterator[str]:
     if not status.zones_missing and not status.not_fit:
-        for pool in status.pools:
-            yield from (fault.hint for fault in faults.of_pool(pool) if fault.hint)
-    if status.placement_faults:
+        yield from (fault.hint for fault in faults.of_pools(status) if fault.hint)
+    if faults.of_placement(status):
         yield "check the replica moves: copygate cluster operators"
 
 
@@ -154,11 +161,13 @@ def _disks(status: Status) -> Iterator[str]:
     away = [s for s in status.chunkservers if s.needed and not s.online]
     failed = [s for s in status.chunkservers if s.copysets and s.disk_error and s.online]
     refused = [s for s in away if s.refused]
+    down = {one.machine: one for one in outages.find(status)}
+    dead = {name for name, one in down.items() if one.is_dead and not one.has_one_service}
     for server in refused[:SHOWN]:
         yield (
             f"empty and resync chunkserver {server.id}: copygate rejoin {shlex.quote(server.data)}"
         )
-    for server in [s for s in away if s not in refused and s.address][:SHOWN]:
+    for server in [s for s in away if not s.refused and s.address and s.server not in down][:SHOWN]:
         yield f"start chunkserver {server.id}: {server.data} at {server.address}"
     for server in failed[:SHOWN]:
         yield f"replace the disk of chunkserver {server.id}: {server.disk_error}"
@@ -168,18 +177,18 @@ def _disks(status: Status) -> Iterator[str]:
         for server in [*away, *failed]
         if server.copysets and replicas.get(server.pool or "", status.replicas) > 1
     ]
-    if lost and status.etcd and lost[0].data.endswith("/copygate"):  # the layout of setup
-        path = shlex.quote(lost[0].data.removesuffix("/copygate"))
+    single = [server for server in lost if server.server not in dead]
+    if path := outages.setup_path(status, single):
         yield (
-            f"if the disk at {path} on {lost[0].server} is lost: mount an empty one there, then "
+            f"if the disk at {path} on {single[0].server} is lost: mount an empty one there, then "
             f"run on that machine: copygate setup --replace-disk {path}"
         )
-    elif lost:
+    elif single:
         yield (
-            f"if {'its disk is' if len(lost) == 1 else 'their disks are'} lost: start a "
-            f"chunkserver on an empty disk, then run: copygate retire {lost[0].id} --to NEW-ID"
+            f"if {'its disk is' if len(single) == 1 else 'their disks are'} lost: start a "
+            f"chunkserver on an empty disk, then run: copygate retire {single[0].id} --to NEW-ID"
         )
-    for server in [s for s in away if not s.copysets][:SHOWN]:
+    for server in [s for s in away if not s.copysets and s.server not in dead][:SHOWN]:
         yield f"if the empty chunkserver {server.id} is gone: copygate retire {server.id} --forget"
     if lost and status.copysets.without_majority:
         yield "only if they are permanently lost: copygate copyset force --all"
@@ -227,11 +236,7 @@ def _space(status: Status) -> Iterator[str]:
             if in_etcd
             else "free space on the metadata server's disk"
         )
-    full = [
-        s
-        for s in status.chunkservers
-        if s.needed and s.space and (s.space.shortage or s.space.critical)
-    ]
+    full = [s for s in status.chunkservers if s.needed and s.is_full]
     if full:
         ids = ", ".join(str(server.id) for server in full[:SHOWN])
         yield (

@@ -9,20 +9,20 @@ metrics all use this one list of faults.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 
 from gateway.base.results import NOT_IN_JSON, json_key
-from gateway.health import filesystems
+from gateway.health import filesystems, outages
+from gateway.health.outages import Outage
 from gateway.health.status import Chunkserver, Pool, Status
 from gateway.units import format_period, format_size
 from gateway.volumes.attributes import FS_DEFAULT
 
-REFUSES_WRITES = "refuses writes"
-"""The beginning of EtcdMember.problem if the member answers but accepts no change."""
 _VOLUME, _FILE_SYSTEM = "volume: ", "file system: "
 _OF_ONE_SERVER = ("silent", "self-check", "bad blocks", "space", "stalled", "outpaced")
 """These keys need a report of the chunkserver, or give way to a fault of its whole machine."""
+_DEGRADED = "have a missing, offline or lagging member"
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,6 +59,10 @@ def is_unchecked(status: Status, key: str) -> bool:
     kind, _, number = key.rpartition(" ")
     if kind in _OF_ONE_SERVER:
         return any(str(s.id) == number and s.needed and not s.online for s in status.chunkservers)
+    if kind in ("mds", "etcd"):
+        return number in outages.services_of(outages.find(status))
+    if key == f"copysets {_DEGRADED}":
+        return bool(status.copysets.degraded)
     is_unknown = status.file_systems_unchecked or status.file_systems_wait
     return key.startswith(_FILE_SYSTEM) and is_unknown
 
@@ -89,19 +93,18 @@ def of_file_systems(status: Status) -> Iterator[Problem]:
 
 
 def of_cluster(status: Status) -> list[Problem]:
-    """Returns the faults of the servers, pools and metadata."""
+    """Returns the faults of the servers, pools and metadata. A machine that is down is one fault,
+    which includes its services and the replicas that are missing with it."""
     needed = [server for server in status.chunkservers if server.needed]
-    found = [*_metadata(status)]
-    for pool in status.pools:
-        found += of_pool(pool)
-    found += silent(needed)
+    down = outages.find(status)
+    found = [*_metadata(status, outages.services_of(down)), *of_pools(status), *silent(status)]
     found += of_connections(status)
     for server in needed:
         found += of_disk(server)
     found += of_repair(status)
-    found += _copysets(status)
+    found += _copysets(status, down)
     found += of_file_services(status)
-    for text in status.placement_faults:
+    for text in of_placement(status):
         found.append(Problem(text, "see: copygate cluster operators", key="placement"))
     if not any(pool.zones_missing for pool in status.pools):  # an older MDS reports no pools
         if status.zones_missing:
@@ -112,9 +115,24 @@ def of_cluster(status: Status) -> list[Problem]:
     return found
 
 
-def of_pool(pool: Pool) -> Iterator[Problem]:
-    """Yields the faults of a pool's layout."""
-    if pool.zones_missing:
+def of_pools(status: Status) -> Iterator[Problem]:
+    """Yields the faults of the pools' layouts."""
+    down = outages.find(status)
+    for pool in status.pools:
+        yield from _of_pool(pool, down)
+
+
+def of_placement(status: Status) -> Sequence[str]:
+    """Omits the replicas that have no destination only because a machine is down."""
+    down, found = outages.find(status), status.placement_faults
+    for pool in (pool for pool in status.pools if outages.explain_zones(down, pool)):
+        words = f"pool {pool.name} has no online chunkserver", "replicas have no destination"
+        found = tuple(text for text in found if not any(one in text for one in words))
+    return found
+
+
+def _of_pool(pool: Pool, down: Sequence[Outage]) -> Iterator[Problem]:
+    if pool.zones_missing and not outages.explain_zones(down, pool):
         effect = "" if pool.copysets else " and cannot be written"
         yield Problem(
             f"pool {pool.name} is short of zones{effect}: it needs {pool.replicas} and has usable "
@@ -137,25 +155,20 @@ def of_pool(pool: Pool) -> Iterator[Problem]:
         )
 
 
-def silent(servers: Iterable[Chunkserver]) -> Iterator[Problem]:
-    """Yields the chunkservers that do not report, or their machine if all of its are silent."""
-    machines = defaultdict(list)
-    for server in servers:
-        if server.needed:
-            machines[server.server].append(server)
-    for machine, there in machines.items():
-        down = [s for s in there if not s.online]
-        offline = any(s.state == "offline" for s in down)
-        hint = "the replicas are re-created on other chunkservers" if offline else None
-        if len(down) == len(there) > 1:
-            what = f"machine {machine} with {len(there)} chunkservers is unreachable"
-            yield Problem(what, hint, key=f"machine {machine}")
-            continue
-        for server in down:
+def silent(status: Status) -> Iterator[Problem]:
+    """Yields the machines that are down, and the other chunkservers that do not report."""
+    down = outages.find(status)
+    for outage in down:
+        yield Problem(outage.what, outages.remedy(status, outage), key=f"machine {outage.machine}")
+    machines = {outage.machine for outage in down}
+    for server in status.chunkservers:
+        if server.needed and not server.online and server.server not in machines:
             yield Problem(
                 f"chunkserver {server.id} ({server.address or 'unknown'}, {server.place}) "
                 f"is {server.state}",
-                hint or "start the chunkserver; if it runs, its log says what it waits for",
+                "the replicas are re-created on other chunkservers"
+                if server.state == "offline"
+                else "start the chunkserver; if it runs, its log says what it waits for",
                 key=f"silent {server.id}",
             )
 
@@ -205,7 +218,7 @@ def cuts_off(servers: Iterable[Chunkserver]) -> bool:
     return any(server.unreachable and server.leaders for server in servers)
 
 
-def _metadata(status: Status) -> Iterator[Problem]:
+def _metadata(status: Status, of_dead_machines: set[str]) -> Iterator[Problem]:
     if status.not_fit:
         yield Problem(status.not_fit, key="not fit")
     if status.metadata_full:
@@ -213,13 +226,13 @@ def _metadata(status: Status) -> Iterator[Problem]:
     for record in status.damaged_records:
         yield Problem(f"the metadata record of {record} is damaged", "run: copygate mds recover")
     for server in status.metadata_servers:
-        if server.problem:
+        if server.problem and server.address not in of_dead_machines:
             yield Problem(
                 f"the metadata server at {server.address} is unreachable: {server.problem}",
                 key=f"mds {server.address}",
             )
     for member in status.etcd:
-        if member.problem:
+        if member.problem and member.address not in of_dead_machines:
             yield Problem(
                 f"the etcd member at {member.address}: {member.problem}",
                 key=f"etcd {member.address}",
@@ -246,7 +259,7 @@ def of_disk(server: Chunkserver) -> Iterator[Problem]:
             key=f"bad blocks {server.id}",
         )
     space = server.space
-    if space and (space.shortage or space.critical):
+    if space and server.is_full:
         left = "" if space.shortage else f": {format_size(space.room)} left"
         if not space.shortage and space.free_inodes is not None:
             left += f", {space.free_inodes} inodes"
@@ -313,11 +326,12 @@ def of_file_services(status: Status) -> Iterator[Problem]:
         yield Problem(f"{title} {what}", hint, key=f"file service{option}")
 
 
-def _copysets(status: Status) -> Iterator[Problem]:
+def _copysets(status: Status, down: Sequence[Outage]) -> Iterator[Problem]:
     counted = status.copysets
+    is_explained = counted.degraded <= sum(one.copysets for one in outages.disks_of(down))
     for number, what in (
         (counted.leaderless, "serve no IO"),
-        (counted.degraded, "have a missing, offline or lagging member"),
+        (0 if is_explained else counted.degraded, _DEGRADED),
         (counted.full, "refuse new data"),
     ):
         if number:

@@ -19,6 +19,7 @@ from gateway.health import (
     failed_units,
     faults,
     filesystems,
+    outages,
     reachability,
     repair,
     restores,
@@ -50,6 +51,7 @@ from gateway.units import format_size
 __all__ = ["MISSED_SHOWN", "Status", "describe", "describe_pools", "status"]
 
 MISSED_SHOWN = 5
+NEARLY_FULL_SHOWN = 3
 
 
 def status(session: Session) -> Status:
@@ -147,7 +149,6 @@ def describe(
             *(f"{one.what}; {one.hint}" for one in failed_units.problems(report)),
             *_missed(report.missed_schedules),
             *map("; ".join, restores.warnings(interrupted, conditions)),
-            *_file_service_warnings(file_services),
         ),
         not_fit=report.not_fit or None,
         cluster=report.cluster_uuid or None,
@@ -183,6 +184,7 @@ def describe(
         volumes_unchecked=report.conditions.incomplete,
         single_path_exports=single_paths.describe(report.conditions),
     )
+    found = replace(found, warnings=(*found.warnings, *_file_service_warnings(found)))
     found = _with_file_systems(found, report.file_services)
     found = replace(
         found,
@@ -382,10 +384,11 @@ def _with_file_systems(found: Status, services: Sequence[FileServiceStatus]) -> 
     )
 
 
-def _file_service_warnings(services: Sequence[FileService]) -> Iterator[str]:
+def _file_service_warnings(status: Status) -> Iterator[str]:
+    services, of_dead_machines = status.file_services, outages.services_of(outages.find(status))
     led = {service.name for service in services if service.state == "leads"}
     needed = {service.name for service in services if service.needed}
-    for service in services:
+    for service in (one for one in services if one.address not in of_dead_machines):
         name = f"{filesystems.service_title(service.name)} at {service.address}"
         if service.state == "offline" and service.name in led:
             yield f"{name} is offline: {service.problem or 'it cannot take over'}"
@@ -407,11 +410,20 @@ def _pool_warnings(pools: Iterable[Pool]) -> Iterator[str]:
 
 
 def _disk_warnings(servers: Iterable[Chunkserver]) -> Iterator[str]:
-    for server in (server for server in servers if server.needed):
-        space = server.space
-        if space and space.nearly_full and not (space.shortage or space.critical):
-            left = format_size(space.room)
-            yield f"the disk of chunkserver {server.id} is nearly full: {left} left"
+    needed = [server for server in servers if server.needed]
+    rooms = {
+        s.id: s.space.room for s in needed if s.space and s.space.nearly_full and not s.is_full
+    }
+    if len(rooms) > NEARLY_FULL_SHOWN:  # balancing fills the disks of a pool together
+        least = format_size(min(rooms.values()))
+        yield (
+            f"{len(rooms)} disks are nearly full, the fullest with {least} left; see: copygate "
+            "disk list"
+        )
+    else:
+        for number, room in rooms.items():
+            yield f"the disk of chunkserver {number} is nearly full: {format_size(room)} left"
+    for server in needed:
         if server.scrub and server.scrub.omitted_chunks:
             yield (
                 f"the last scrub of chunkserver {server.id} omitted {server.scrub.omitted_chunks} "

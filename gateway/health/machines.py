@@ -33,7 +33,7 @@ class Machine:
 
     name: str
     state: str
-    """One of online, degraded (a service or disk has failed) and offline."""
+    """One of online, degraded (a service is down, or a disk is impaired) and offline."""
     version: str | None
     """Of its running services. Several are separated by commas."""
     needs_restart: bool
@@ -44,6 +44,10 @@ class Machine:
     """What would stop working without the machine."""
     services: tuple[Service, ...]
     disks: tuple[Chunkserver, ...]
+
+    @property
+    def is_use_known(self) -> bool:
+        return all(one.is_use_known for one in self.disks if one.needed)
 
 
 def describe(survey: Survey) -> list[Machine]:
@@ -128,9 +132,10 @@ def _machine(name: str, services: Sequence[Service], survey: Survey, names: _Nam
     opened = {one.volume for one in sessions if one.program != "tgtd"}
     if volumes := sorted(one for one in opened if not one.startswith("/filesystems/")):
         obstacles.append(f"NBD clients or other programs on it use {switch_off.listed(volumes)}")
+    is_well = all(running) and not any(one.is_impaired for one in disks)
     return Machine(
         name=name,
-        state="online" if running and all(running) else "degraded" if any(running) else "offline",
+        state="offline" if not any(running) else "online" if is_well else "degraded",
         version=", ".join(sorted({one.version for one in services if one.version})) or None,
         needs_restart=any(one.needs_restart for one in services),
         used=sum(one.used for one in disks if one.needed),

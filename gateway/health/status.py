@@ -13,6 +13,9 @@ from gateway.health.scrub import Scrub
 from gateway.health.single_paths import SinglePathExport
 from gateway.units import format_period
 
+REFUSES_WRITES = "refuses writes"
+"""The beginning of EtcdMember.problem if the member answers but accepts no change."""
+
 
 @dataclass(frozen=True, slots=True)
 class Space:
@@ -115,6 +118,35 @@ class Chunkserver:
     def needed(self) -> bool:
         """False once the chunkserver is retired and empty, so that it can be removed."""
         return bool(self.copysets) or not self.retiring
+
+    @property
+    def is_use_known(self) -> bool:
+        """False if the chunkserver has not reported since the MDS began to lead."""
+        return self.online or self.last_heartbeat_ms_ago is not None
+
+    @property
+    def is_full(self) -> bool:
+        """Whether it refuses new data, or is about to."""
+        return bool(self.space and (self.space.shortage or self.space.critical))
+
+    @property
+    def is_failing(self) -> bool:
+        """According to SMART."""
+        return any(one.health == "failing" for one in self.devices)
+
+    @property
+    def is_impaired(self) -> bool:
+        """Whether the cluster needs this disk, and cannot rely on it."""
+        is_down = not self.online or self.disk_error or self.unreachable or self.self_check
+        is_damaged = self.is_failing or (self.scrub and self.scrub.bad_blocks)
+        return self.needed and bool(is_down or is_damaged or self.is_full or self.lagging)
+
+    @property
+    def needs_attention(self) -> bool:
+        """Also true if there is only a warning, or the disk is being retired."""
+        is_worn = any(one.health == "worn" for one in self.devices)
+        has_warning = is_worn or self.refused or (self.scrub and self.scrub.omitted_chunks)
+        return self.is_impaired or (self.needed and bool(has_warning or self.condition != "online"))
 
     @property
     def condition(self) -> str:
@@ -262,6 +294,11 @@ class EtcdMember:
 
     address: str
     problem: str | None
+
+    @property
+    def refuses_writes(self) -> bool:
+        """Whether the member answers but accepts no change."""
+        return (self.problem or "").startswith(REFUSES_WRITES)
 
 
 @dataclass(frozen=True, slots=True)

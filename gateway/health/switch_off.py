@@ -70,27 +70,62 @@ def _too_few(
 
 
 def _of_copysets(survey: Survey, stopping: set[int]) -> Iterator[Obstacle]:
-    """A new replica can get its vote at any moment, so the majority must hold with it too."""
-    cut_off = {one.id for one in survey.status.chunkservers if one.self_check}
+    """Each copyset must keep a majority that takes writes."""
+    unfit = dict(_unfit(survey.status))
+    failing = {one.id for one in survey.status.chunkservers if one.is_failing}
     lacking, weakened = 0, 0
+    blocked, at_risk = [], []
     for copyset in survey.copysets:
-        others = [one for one in copyset.members if one.chunkserver_id not in stopping]
-        if len(others) == len(copyset.members):
+        members = {one.chunkserver_id for one in copyset.members}
+        voters = {one.chunkserver_id for one in copyset.members if not one.learner}
+        if stopping.isdisjoint(members):
             continue
-        voters = sum(not one.learner for one in copyset.members)
-        online = [one for one in others if one.online and one.chunkserver_id not in cut_off]
-        current = sum(not (one.learner or one.lagging or one.copying) for one in online)
-        promoted = current + sum(one.learner for one in online)
-        if voters <= 2 and 2 * sum(not one.learner for one in others) <= voters:
+        others = members - stopping
+        if len(voters) <= 2 and 2 * len(voters - stopping) <= len(voters):
             lacking += 1
-        elif 2 * current <= voters or 2 * promoted <= len(copyset.members):
+        elif not _keeps_majority(copyset, others):
             weakened += 1
+        elif not _keeps_majority(copyset, others - unfit.keys()):
+            blocked.append(others & unfit.keys())
+        elif not _keeps_majority(copyset, others - unfit.keys() - failing):
+            at_risk.append(others & failing)
     if lacking:
         yield Obstacle(f"{lacking} copysets have fewer than three replicas", is_permanent=True)
     if weakened:
         yield Obstacle(
             f"{weakened} copysets would lose their majority: a replica is offline, behind or moving"
         )
+    if blocked:
+        causes = [f"chunkserver {i} {unfit[i]}" for i in sorted(set().union(*blocked))]
+        yield Obstacle(f"{len(blocked)} copysets would take no writes: {listed(causes)}")
+    if at_risk:
+        names = listed([*map(str, sorted(set().union(*at_risk)))])
+        what = f"{len(at_risk)} copysets would depend on the failing disk of chunkserver {names}"
+        yield Obstacle(what, is_permanent=True)
+
+
+def _unfit(status: Status) -> Iterator[tuple[int, str]]:
+    """The running chunkservers that would not take a write, and why. A replica that is not being
+    written looks current also on a disk that hangs, so one stalled replica counts for its disk."""
+    stalled = {one.chunkserver for one in status.repair.stalls} if status.repair else set()
+    for one in status.chunkservers:
+        if one.is_full:
+            yield one.id, "is full"
+        elif one.self_check or one.unreachable:
+            yield one.id, "cannot be reached"
+        elif one.id in stalled:
+            yield one.id, "does not advance"
+
+
+def _keeps_majority(copyset: CopysetStatus, usable: set[int]) -> bool:
+    """A new replica can get its vote at any moment, so the majority must hold with it too."""
+    if copyset.state == CopysetStatus.LEADERLESS:  # only a leader knows which are current
+        return False
+    online = [one for one in copyset.members if one.online and one.chunkserver_id in usable]
+    current = sum(not (one.learner or one.lagging or one.copying) for one in online)
+    promoted = current + sum(one.learner for one in online)
+    voters = sum(not one.learner for one in copyset.members)
+    return 2 * current > voters and 2 * promoted > len(copyset.members)
 
 
 def _of_exports(survey: Survey, stopping: set[str]) -> Iterator[Obstacle]:

@@ -103,6 +103,9 @@ TESTS = {
 
 NOT_RUN = {
     "advice._disks: setup --replace-disk {}": "tests/systemd/test_daily_work.py runs it",
+    "advice._metadata: setup": "it needs a server from setup, as in tests/systemd",
+    "outages.remedy: setup --new-token": "it needs a server from setup, as in tests/systemd",
+    "outages.remedy: setup --join --replace {} --disk {}": "it runs on a new machine",
     "age.why: mds recover": "it is the alternative to starting the chunkservers that it names",
     "age.tell: mds recover": "tests/unit/mds/test_mds_recover_absent.py has this state",
     "age.tell: mds recover #2": "tests/unit/mds/test_mds_recover.py has this state",
@@ -116,7 +119,7 @@ NOT_RUN = {
 """These are not run from the text of the status, for these reasons."""
 
 SHOWING = re.compile(
-    r"status|replicas|manual .*|cluster (check|operators)|\w+ (list|info|show)\b.*"
+    r"status( --json)?|replicas|manual .*|cluster (check|operators)|\w+ (list|info|show)\b.*"
 )
 """These commands change nothing."""
 SEES_END = re.compile(

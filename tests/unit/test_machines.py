@@ -8,7 +8,11 @@ from support.surveys import copyset, floating, gateway, survey
 
 from gateway.api.machines import _reported
 from gateway.health import machines, switch_off
-from gateway.health.status import ClientSession
+from gateway.health.repair import Repair, Stall
+from gateway.health.status import ClientSession, Device, Space
+from gateway.proto.cluster_pb2 import CopysetStatus
+
+FAILING = Device("/dev/sda", None, None, "failing", "8 unreadable sectors", None)
 
 
 def needed(found):
@@ -149,6 +153,41 @@ def test_replica_that_is_cut_off_or_copies_does_not_count():
     copying = copyset(11, 21, 31)
     copying.members[0].copying = True
     assert needed(survey(copysets=[copying])).keys() == {2, 3}
+
+
+@pytest.mark.parametrize(
+    ("trouble", "word", "is_permanent"),
+    [
+        ({"space": Space("space", True, 0, None, "full")}, "full", False),
+        ({"space": Space("inodes", True, 1 << 40, 0, "full")}, "full", False),
+        ({"space": Space(None, True, 1, None, "nearly full", critical=True)}, "full", False),
+        ({"unreachable": "timed out"}, "reached", False),
+        ({"devices": (FAILING,)}, "failing", True),
+    ],
+)
+def test_replica_on_a_disk_that_may_refuse_writes_does_not_count(trouble, word, is_permanent):
+    found = changed(survey(), "chunkservers", [0], **trouble)
+    assert needed(found).keys() == {2, 3}
+    assert word in needed(found)[2]
+    assert "chunkserver 11" in needed(found)[2]
+    assert permanence(found, ("chunkserver", "21")) == [is_permanent]
+    assert machines.describe(found)[0].state == "degraded"
+
+
+def test_disk_with_only_a_warning_takes_writes():
+    space, worn = Space(None, True, 1 << 30, None, "nearly full"), replace(FAILING, health="worn")
+    assert needed(changed(survey(), "chunkservers", [0], space=space, devices=(worn,))) == {}
+
+
+def test_idle_replica_on_a_disk_that_hangs_does_not_count():
+    repair = Repair(1, 0, None, None, stalls=(Stall(11, 1, "1-99", 21, 30, unheard=False),))
+    assert needed(survey(status=replace(survey().status, repair=repair))).keys() == {2, 3}
+
+
+def test_copyset_without_a_leader_needs_all_its_machines():
+    leaderless = copyset(11, 21, 31)
+    leaderless.state = CopysetStatus.LEADERLESS
+    assert needed(survey(copysets=[leaderless])).keys() == {1, 2, 3}
 
 
 def test_waiting_helps_a_copyset_only_if_it_has_three_replicas():

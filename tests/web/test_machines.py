@@ -47,7 +47,7 @@ def test_disk_keeps_its_name_and_warning_when_it_dies(secured, cluster, web, api
     assert any(FAILING_SERIAL in line and 'health="failing"' in line for line in exported)
 
     [machine] = api("GET /machines")["items"]
-    assert not machine["can_switch_off"]
+    assert (machine["state"], machine["can_switch_off"]) == ("degraded", False)
     assert "three replicas" in secured.copygate("machine", "list").stdout
     shown = secured.copygate("machine", "info", machine["name"], "--check", status=1).stdout
     assert FAILING_SERIAL in shown

@@ -15,7 +15,7 @@ def server(number, machine="m1", state="online", **changes):
 
 def said(*servers):
     status = health.describe(cl.ClusterStatusResponse(chunkservers=servers), "", {})
-    return [problem.what for problem in faults.silent(status.chunkservers)]
+    return [problem.what for problem in faults.silent(status)]
 
 
 def test_a_machine_that_is_silent_is_told_from_a_single_chunkserver():

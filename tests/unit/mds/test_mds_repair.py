@@ -384,7 +384,8 @@ def test_rebuild_that_does_not_converge_is_a_fault(cluster):
 
 
 def test_missing_replicas_bring_no_advice_to_wait(cluster):
-    [fault] = faults.of_pool(replace(cluster.status().pools[0], missing_replicas=1))
+    found = cluster.status()
+    [fault] = faults.of_pools(replace(found, pools=(replace(found.pools[0], missing_replicas=1),)))
     assert "wait" not in fault.hint
 
 
