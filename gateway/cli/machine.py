@@ -9,7 +9,7 @@ import click
 
 from gateway.api import machines
 from gateway.cli.app import App, pairs, pass_app, table
-from gateway.health.machines import Machine
+from gateway.health.machines import Machine, Service
 from gateway.health.status import Chunkserver, Device
 from gateway.units import format_size
 
@@ -26,8 +26,8 @@ def machine() -> None:
 def list_machines(app: App) -> None:
     """List the machines with their services, version, disks and space.
 
-    A machine can be switched off if clients would continue without it. Switch off only one, and
-    then look again.
+    A machine can be switched off if clients could continue to read and write without it. Switch off
+    only one, and then look again.
     """
     found = machines.list_machines(app)
     app.emit(found, lambda: _show_list(found))
@@ -55,7 +55,7 @@ def _show_list(found: Sequence[Machine]) -> None:
     rows = []
     for one in found:
         kinds = dict.fromkeys(s.kind for s in one.services if s.kind != "chunkserver")
-        space = len(one.disks), format_size(one.used), format_size(one.capacity)
+        space = len(one.disks), _used(one), format_size(one.capacity)
         answer = "yes" if one.can_switch_off else "no"
         rows.append((one.name, one.state, _version(one), " ".join(kinds) or "-", *space, answer))
     columns = "machine", "state", "version", "services", ">disks", ">used", ">capacity"
@@ -66,7 +66,7 @@ def _show_list(found: Sequence[Machine]) -> None:
 
 def _show(found: Machine) -> None:
     answer = "yes" if found.can_switch_off else f"no: {'; '.join(found.obstacles)}"
-    space = f"{format_size(found.used)} of {format_size(found.capacity)} used"
+    space = f"{_used(found)} of {format_size(found.capacity)} used"
     facts = ("machine", found.name), ("state", found.state), ("version", _version(found))
     pairs([*facts, ("space", space), ("can be switched off", answer)])
     rows = [
@@ -75,14 +75,39 @@ def _show(found: Machine) -> None:
     ]
     click.echo()
     table(("service", "state", "version", "restart"), rows, "no services")
-    show_disks(found.disks)
+    _show_disks(found.disks)
+
+
+def show_summary(found: Sequence[Machine]) -> None:
+    """Prints a row for each machine, as part of the status."""
+    rows = []
+    for one in found:
+        disks = [disk for disk in one.disks if disk.needed]
+        online = sum(disk.online and not disk.disk_error for disk in disks)
+        count = len(disks) if online == len(disks) else f"{online} of {len(disks)}"
+        others = (_role(s) for s in one.services if s.kind != "chunkserver")
+        services = ", ".join(dict.fromkeys(others)) or "-"
+        space = _used(one), format_size(one.capacity)
+        rows.append((one.name, one.state, count, *space, _version(one), services))
+    columns = "machine", "state", ">disks", ">used", ">capacity", "version", "services"
+    table(columns, rows, "no machines")
+
+
+def _role(service: Service) -> str:
+    if not service.running:
+        return f"{service.kind} down"
+    return service.kind + " leads" * (service.state == "leads")
+
+
+def _used(found: Machine) -> str:
+    return format_size(found.used) if found.is_use_known else "unknown"
 
 
 def _version(found: Machine) -> str:
     return (found.version or "unknown") + " (restart needed)" * found.needs_restart
 
 
-def show_disks(disks: Iterable[Chunkserver]) -> None:
+def _show_disks(disks: Iterable[Chunkserver]) -> None:
     """Prints a table with a row for each physical disk, if there are any."""
     rows = [
         (

@@ -52,7 +52,9 @@ def show_pools(pools: Iterable[Pool], *, provisioned: bool = False) -> None:
     columns = ["pool", "state", ">replicas", ">zones", ">raw", ">usable", ">used", ">free"]
     rows = []
     for p in pools:
-        sizes = map(format_size, (p.raw, p.usable, p.used, p.free))
+        is_unknown = p.state == "unavailable" and p.copysets and not p.used  # leaders report it
+        used = "unknown" if is_unknown else format_size(p.used)
+        sizes = format_size(p.raw), format_size(p.usable), used, format_size(p.free)
         volumes = (format_size(p.provisioned or 0), p.volumes) if provisioned else ()
         rows.append((p.name, p.condition, p.replicas, p.zones, *sizes, *volumes))
     table([*columns, ">provisioned", ">volumes"] if provisioned else columns, rows, "no pools")

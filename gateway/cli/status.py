@@ -10,20 +10,25 @@ import click
 
 from gateway.base.from_json import from_json
 from gateway.base.results import to_json
+from gateway.cli import disk, machine
 from gateway.cli.app import App, pairs, pass_app, table
-from gateway.cli.machine import show_disks
 from gateway.cli.pool import show_pools
-from gateway.health import advice, daemons, health
+from gateway.health import advice, daemons, health, machines, outages
 from gateway.health import scrub as api_scrub
 from gateway.health.filesystems import WriteQueue
 from gateway.health.scrub import BadBlock, Scrub
-from gateway.health.status import Chunkserver, ClientSession, Daemon, FileService, Status
+from gateway.health.status import ClientSession, Daemon, FileService, Status
+from gateway.health.switch_off import Survey
+from gateway.proto.export_pb2 import GatewayReport
 from gateway.units import format_period, format_size
 from gateway.volumes.attributes import FS_DEFAULT
 
 FAILING = 1
 DAMAGED_SHOWN = 10
 FAULTS_SHOWN = 10
+WARNINGS_SHOWN = 6
+ROWS_SHOWN = 6
+_AS_JSON = "copygate status --json"
 COLOURS = {"unavailable": "red", "full": "red", "degraded": "yellow"}
 
 
@@ -44,8 +49,9 @@ COLOURS = {"unavailable": "red", "full": "red", "degraded": "yellow"}
 def status(app: App, check: bool, ready: bool = False) -> int:
     """Show the status of the cluster.
 
-    The output covers the MDS, the pools, the chunkservers, the file metadata services, the volumes
-    and file systems that have a problem, and the clients that have volumes open.
+    The output covers the pools, the machines, the file metadata services, and the clients that have
+    volumes open. It names the disks, volumes and file systems that need attention. For all disks,
+    see `copygate disk list`.
     """
     found = health.status(app)
     app.emit(found, lambda: _show(found))
@@ -54,23 +60,14 @@ def status(app: App, check: bool, ready: bool = False) -> int:
 
 def _show(found: Status) -> None:
     _show_summary(found)
-    if len(found.metadata_servers) > 1 or found.etcd:
-        servers = [(s.address, s.problem or s.state) for s in found.metadata_servers]
-        _section(("metadata server", "state"), servers)
-        _section(("etcd member", "state"), [(m.address, m.problem or "online") for m in found.etcd])
     if found.pools:
         click.echo()
         show_pools(found.pools)
+    gateways = [GatewayReport(gateway=one.name) for one in found.daemons if one.kind == "iscsi"]
+    click.echo()
+    machine.show_summary(machines.describe(Survey(found, gateways=gateways)))
     if not found.links_only:
-        click.echo()
-        columns = ("chunkserver", "state", ">used", ">capacity", ">copysets", ">leaders")
-        table((*columns, "zone", "pool"), map(_row, found.chunkservers), "no chunkservers")
-    places = [(s.id, api_scrub.summary(s.scrub), _place(s)) for s in found.chunkservers]
-    _section(("chunkserver", "last scrub", "data directory and address"), places)
-    show_disks(one for one in found.chunkservers if one.devices)
-    for server in found.chunkservers:
-        if server.refused:
-            click.echo(f"\nthe MDS refused to admit chunkserver {server.id}: {server.refused}")
+        _show_disks(found)
     show_bad_blocks(server.scrub for server in found.chunkservers)
     columns = ("file metadata service", "state", ">file systems", ">mounts", "host", "directory")
     is_named = any(one.name != FS_DEFAULT for one in found.file_services)
@@ -78,20 +75,39 @@ def _show(found: Status) -> None:
     _section(("name",) * is_named + columns, services)
     queues = [(one.name, *_queue_row(queue)) for one in found.file_systems for queue in one.queues]
     _section(("file system", "write queue", ">size", ">age", "state"), queues)
-    _section(("process", "host", "version", "restart"), [*map(_version_row, found.daemons)])
+    clients = [
+        _version_row(one) for one in found.daemons if one.kind == "client" and one.needs_restart
+    ]
+    _section(("process", "host", "version", "restart"), clients, _AS_JSON)
     sessions = [
         (s.volume, s.process, s.client, "yes" if s.writes else "no", _shown(s.opened))
         for s in found.sessions
     ]
-    _section(("open volume", "program", "client", "writer", "since"), sessions)
+    _section(("open volume", "program", "client", "writer", "since"), sessions, _AS_JSON)
     _show_transports(found)
 
 
+def _show_disks(found: Status) -> None:
+    """The row of a machine that is down stands for its disks. A sole machine has all disks listed,
+    those that need attention first."""
+    disks = disk.in_order(found.chunkservers)
+    if len({one.server for one in disks}) > 1:
+        down = {one.machine for one in outages.find(found)}
+        disks = [one for one in disks if one.needs_attention and one.server not in down]
+    disks.sort(key=lambda one: (not one.is_impaired, not one.needs_attention))
+    if disks or not found.chunkservers:
+        click.echo()
+        disk.show(disks[:ROWS_SHOWN], disk.BRIEF)
+        _show_rest(len(disks), "copygate disk list")
+
+
 def _show_transports(found: Status) -> None:
+    """Those that fall back to TCP come first."""
     processes = {f"chunkserver {s.id}": s.transport for s in found.chunkservers}
     processes |= {s.process: s.transport for s in found.sessions if s.transport}
     rows = [(name, t.rdma, t.tcp, t.detail or "-") for name, t in processes.items() if t]
-    _section(("connections of", ">RDMA", ">TCP", "reason for TCP"), rows)
+    rows.sort(key=lambda row: not row[2])
+    _section(("connections of", ">RDMA", ">TCP", "reason for TCP"), rows, _AS_JSON)
 
 
 def _show_summary(found: Status) -> None:
@@ -111,8 +127,10 @@ def _show_summary(found: Status) -> None:
         click.echo(f"  and {len(found.faults) - FAULTS_SHOWN} more; see: copygate cluster check")
     for step in found.next:
         click.echo(f"  next: {step}")
-    for warning in found.warnings:
+    for warning in found.warnings[:WARNINGS_SHOWN]:
         click.echo(f"warning: {warning}")
+    if (more := len(found.warnings) - WARNINGS_SHOWN) > 0:
+        click.echo(f"and {more} more warnings; see: copygate cluster check")
     for record in found.damaged_records[:DAMAGED_SHOWN]:
         click.echo(f"damaged: the metadata record of {record}")
     if found.damaged_records:
@@ -163,15 +181,18 @@ def _holders(bad: BadBlock) -> str:
     return " ".join((volume, *bad.snapshots))
 
 
-def _section(columns: Sequence[str], rows: Sequence[Sequence[object]]) -> None:
+def _section(columns: Sequence[str], rows: Sequence[Sequence[object]], rest: str = "") -> None:
+    """With `rest`, the command that lists all rows, only the first ones are printed."""
     if rows:
         click.echo()
-        table(columns, rows, "")
+        table(columns, rows[:ROWS_SHOWN] if rest else rows, "")
+    if rest:
+        _show_rest(len(rows), rest)
 
 
-def _row(s: Chunkserver) -> tuple[object, ...]:
-    used, capacity = format_size(s.used), format_size(s.capacity)
-    return s.id, s.condition, used, capacity, s.copysets, s.leaders, s.zone, s.pool or "-"
+def _show_rest(count: int, command: str) -> None:
+    if count > ROWS_SHOWN:
+        click.echo(f"and {count - ROWS_SHOWN} more; see: {command}")
 
 
 def _file_service_row(service: FileService) -> tuple[object, ...]:
@@ -185,14 +206,8 @@ def _queue_row(queue: WriteQueue) -> tuple[object, ...]:
 
 
 def _version_row(daemon: Daemon) -> tuple[object, ...]:
-    restart = f"needed for {daemon.installed}" if daemon.needs_restart else "-"
+    restart = f"needed for {daemon.installed}"
     return daemons.label(daemon), daemon.host or "-", daemon.version or "unknown", restart
-
-
-def _place(server: Chunkserver) -> str:
-    """A unix socket's path says nothing that the folder does not."""
-    address = server.address or "unknown"
-    return server.data if address.startswith("unix:") else f"{server.data}, {address}"
 
 
 def _shown(moment: str | None) -> str:

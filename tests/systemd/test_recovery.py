@@ -56,7 +56,7 @@ def replace_authority(servers):
     leader, others = servers[1], servers[::2]
     for other in others:
         other.run("systemctl stop copygate-mds")
-    leads = f"copygate status | grep '{leader.address}:6701 *leads'"
+    leads = f"copygate status | grep '^{leader.name} .*mds leads'"
     wait_until(lambda: leader.succeeds(leads), "the remaining MDS", interval=1)
     leader.run(f"{init.strip()} --yes --admin admin@{leader.name}")
     for other in others:

@@ -92,6 +92,7 @@ COMMANDS = (
     "cluster status",
     "cluster check",
     "machine list",
+    "disk list",
     "cluster audit --search ExtendFile",
     "cluster operators",
     "cluster balance --pause",
