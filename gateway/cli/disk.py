@@ -12,11 +12,19 @@ from gateway.health import health, scrub
 from gateway.health.status import Chunkserver
 from gateway.units import format_size
 
+
+def _state(disk: Chunkserver) -> str:
+    parts = [disk.condition, *sorted({one.health for one in disk.devices} & {"worn", "failing"})]
+    if disk.scrub and disk.scrub.omitted_chunks:
+        parts.append(f"{disk.scrub.omitted_chunks} chunks omitted")
+    return ", ".join(parts)
+
+
 _COLUMNS: dict[str, Callable[[Chunkserver], object]] = {
     "chunkserver": lambda one: one.id,
     "machine": lambda one: one.server,
     "directory": lambda one: one.data,
-    "state": lambda one: one.condition,
+    "state": _state,
     ">used": lambda one: format_size(one.used) if one.is_use_known else "unknown",
     ">capacity": lambda one: format_size(one.capacity),
     "SMART": lambda one: ", ".join(device.health for device in one.devices),
@@ -28,7 +36,6 @@ _COLUMNS: dict[str, Callable[[Chunkserver], object]] = {
     "address": lambda one: one.address,
     "serial number": lambda one: ", ".join(filter(None, (d.serial for d in one.devices))),
 }
-BRIEF = tuple(_COLUMNS)[:8]
 
 
 @click.group()

@@ -91,13 +91,15 @@ def _show_disks(found: Status) -> None:
     """The row of a machine that is down stands for its disks. A sole machine has all disks listed,
     those that need attention first."""
     disks = disk.in_order(found.chunkservers)
+    columns = ["chunkserver", "directory", "state", ">used", ">capacity"]
     if len({one.server for one in disks}) > 1:
+        columns.insert(1, "machine")
         down = {one.machine for one in outages.find(found)}
         disks = [one for one in disks if one.needs_attention and one.server not in down]
     disks.sort(key=lambda one: (not one.is_impaired, not one.needs_attention))
     if disks or not found.chunkservers:
         click.echo()
-        disk.show(disks[:ROWS_SHOWN], disk.BRIEF)
+        disk.show(disks[:ROWS_SHOWN], columns)
         _show_rest(len(disks), "copygate disk list")
 
 

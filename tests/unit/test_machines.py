@@ -4,13 +4,13 @@
 from dataclasses import replace
 
 import pytest
+from gateway.proto.cluster_pb2 import CopysetStatus
 from support.surveys import copyset, floating, gateway, survey
 
 from gateway.api.machines import _reported
 from gateway.health import machines, switch_off
 from gateway.health.repair import Repair, Stall
 from gateway.health.status import ClientSession, Device, Space
-from gateway.proto.cluster_pb2 import CopysetStatus
 
 FAILING = Device("/dev/sda", None, None, "failing", "8 unreadable sectors", None)
 

@@ -18,7 +18,7 @@ FULL = {"space": {"shortage": "SPACE", "nearly_full": True}}
 FAILING = {"disk": {"devices": [{"name": "/dev/sdc", "health": "failing", "reason": "bad"}]}}
 
 
-def described(dead=(), stopped=(), changes=None, machines=5, disks=12, servers=True, **more):
+def described(dead=(), *, stopped=(), changes=None, machines=5, disks=12, servers=True, **more):
     """Disk D of machine M has chunkserver 100 * M + D. `stopped` machines run no chunkserver."""
     report, seen = cl.ClusterStatusResponse(version="0.7.0", replicas=3, **more), {}
     for number in range(1, machines + 1):
@@ -111,6 +111,7 @@ def test_status_has_a_row_for_each_machine_and_each_disk_that_needs_attention(ca
     assert len(lines) <= 45
     rows = {line.split()[0]: line for line in lines if line}
     assert [name for name in rows if name.isdigit()] == ["403", "507"]
+    assert "failing" in rows["403"]
     states = [rows[f"node{number}"].split()[1] for number in range(1, 6)]
     assert states == ["online", "offline", "online", "degraded", "degraded"]
     assert "mds leads" in rows["node1"]
