@@ -91,7 +91,7 @@ def _show_disks(found: Status) -> None:
     """The row of a machine that is down stands for its disks. A sole machine has all disks listed,
     those that need attention first."""
     disks = disk.in_order(found.chunkservers)
-    columns = ["chunkserver", "directory", "state", ">used", ">capacity"]
+    columns = ["chunkserver", "state", ">used", ">capacity", "directory"]
     if len({one.server for one in disks}) > 1:
         columns.insert(1, "machine")
         down = {one.machine for one in outages.find(found)}
