@@ -39,6 +39,10 @@ def outage(status):
 
 
 async def test_heartbeats_that_wait_for_the_store_are_no_outage(mds, report, monkeypatch):
+    async def impersonate(number):
+        with pytest.raises(CopygateError):
+            await report(number, uuid="00000000-0000-0000-0000-000000000099")
+
     arrived, entered, release = [], threading.Event(), threading.Event()
     check = heartbeat.Heartbeats._refuse_stale
     monkeypatch.setattr(
@@ -49,7 +53,8 @@ async def test_heartbeats_that_wait_for_the_store_are_no_outage(mds, report, mon
         tasks.create_task(mds.server.store.run(lambda _: entered.set() or release.wait(LIMIT_S)))
         await eventually(entered.is_set)
         tasks.create_task(report_all(report, ALL[:-1]))
-        await eventually(lambda: len(arrived) == len(ALL) - 1)
+        tasks.create_task(impersonate(6))
+        await eventually(lambda: len(arrived) == len(ALL))
         mds.clock.move(4)
         asked = tasks.create_task(service.operators.status())
         await asyncio.sleep(0)
@@ -80,12 +85,4 @@ async def test_pause_of_the_server_is_no_outage_and_hides_none(mds, report, monk
     assert {one.state for one in await mds.client.list_copysets()} == {cl.CopysetStatus.HEALTHY}
     mds.clock.move(3)
     await report_all(report, ALL[:-1])
-    assert outage(await mds.client.status()) == ([6], 8)
-
-
-async def test_refused_heartbeat_is_no_sign_of_life(mds, report):
-    mds.clock.move(9)
-    await report_all(report, ALL[:-1])
-    with pytest.raises(CopygateError):
-        await report(6, uuid="00000000-0000-0000-0000-000000000099")
     assert outage(await mds.client.status()) == ([6], 8)
