@@ -130,7 +130,7 @@ def _keeps_majority(copyset: CopysetStatus, usable: set[int]) -> bool:
 
 def _of_exports(survey: Survey, stopping: set[str]) -> Iterator[Obstacle]:
     targets = survey.targets
-    single, down, unused = [], [], []
+    single, down, unused, contested = [], [], [], []
     for record in survey.exports:
         own = stopping.intersection(one.gateway for one in record.gateways)
         for lun in record.luns if own else ():
@@ -138,7 +138,7 @@ def _of_exports(survey: Survey, stopping: set[str]) -> Iterator[Obstacle]:
             up = {
                 one.gateway
                 for one in facts.paths
-                if one.state != paths.DOWN or one.problem.startswith(paths.STRANDS)
+                if one.state != paths.DOWN or one.problem.startswith((paths.STRANDS, paths.SHARES))
             }
             hosts = {gateway: targets[gateway][record.iqn].recent_hosts for gateway in up}
             if own <= targets.keys() - up:  # a gateway without a report may still serve
@@ -147,14 +147,17 @@ def _of_exports(survey: Survey, stopping: set[str]) -> Iterator[Obstacle]:
                 single.append(lun.volume)
             elif up <= own:
                 down.append(lun.volume)
-            elif record.floating:
-                continue  # its hosts follow the address
+            elif record.floating:  # its hosts follow the address, unless the network is split
+                if len(paths.holders(record, targets)) > 1 and any(map(hosts.get, own)):
+                    contested.append(lun.volume)
             elif max(hosts.get(one, 0) for one in own) > sum(hosts[one] for one in up - own):
                 unused.append(lun.volume)
     if single:
         yield Obstacle(f"no other machine exports {listed(single)}", is_permanent=True)
     if down:
         yield Obstacle(f"the other iSCSI paths of {listed(down)} are down")
+    if contested:
+        yield Obstacle(f"hosts use {listed(contested)} here, and its address has several holders")
     if unused:
         yield Obstacle(f"a host of {listed(unused)} is logged in only here", is_permanent=True)
 

@@ -107,6 +107,13 @@ def test_holder_of_a_floating_address_is_needed_only_without_a_standby(is_listed
     assert needed_of(floating(other_state="unavailable")) == {1}
 
 
+def test_of_two_holders_the_one_with_hosts_is_needed():
+    found = floating()
+    rival = found.gateways[1].targets[0]
+    rival.held_s, rival.rival = 9, found.gateways[0].gateway
+    assert needed(found).keys() == {1}
+
+
 def test_open_volume_needs_its_machine_unless_it_has_another_way():
     def opened(volume, number, program):
         return ClientSession(volume, "", "", f"node{number}", program, 1, True, None, 1)
