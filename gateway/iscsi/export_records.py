@@ -231,6 +231,7 @@ def remove_export(
             if left is None:
                 _delete(session, known.iqn, full.revision)
             else:
+                floating.check_holder_remains(left, (entry.record for entry in entries))
                 _put(session, left, full.revision)
             return known.iqn, list_exports(session)[0]
         except BusyError:

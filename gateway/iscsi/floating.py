@@ -68,6 +68,19 @@ def check_fixed(
         )
 
 
+def check_holder_remains(new: ExportRecord, records: Iterable[ExportRecord]) -> None:
+    """Refuses to remove the last gateway that all exports on an address have."""
+    ip = ip_of(new)
+    before = [one for one in records if ip and ip_of(one) == ip]
+    others = [one for one in before if one.iqn != new.iqn]
+    if members(before, ip) and not members([new, *others], ip):
+        raise InvalidArgumentError(
+            f"no other gateway serves all exports on the floating address {ip}",
+            context={"sharing": ", ".join(lun.volume for one in others for lun in one.luns)},
+            hint=f"first repeat `iscsi export VOLUME --floating {new.floating}` for each of them",
+        )
+
+
 def choose(
     record: ExportRecord,
     address: Interface,
@@ -83,8 +96,11 @@ def choose(
     reasons = dict.fromkeys(stopped, "it is not running")
     for report in sorted(running, key=lambda report: report.gateway):
         name, found = report.gateway, interfaces_of(report)
-        own = [str(a.ip) for a in found if a.ip in address.network and address.ip in a.network]
-        if not own:
+        own = [str(a.ip) for a in found if a.network == address.network]
+        near = [a.network for a in found if address.ip in a.network]
+        if near and not own:
+            reasons[name] = f"its subnet is {near[0]}, not {address.network}"
+        elif not own:
             reasons[name] = f"it has no address in {address.network}"
         elif not report.HasField("floating"):
             raise ConfigError(

@@ -535,6 +535,20 @@ async def test_machines_are_removed_and_added_under_load(site, volume):
 # Several exports, LUNs and snapshots
 
 
+def test_exports_on_one_address_keep_a_common_gateway(site, volume):
+    first, *others = GATEWAYS
+    for name in (volume, f"{volume}b"):
+        site.export(name, ip=SECOND)
+    for gateway in others:
+        site.copygate("iscsi", "unexport", f"{volume}b", "--gateway", gateway)
+    done = site.copygate("iscsi", "unexport", volume, "--gateway", first, status=None)
+    assert done.returncode
+    assert "no other gateway serves all" in done.stderr
+    site.copygate("iscsi", "export", f"{volume}b", "--floating", with_prefix(SECOND))
+    site.copygate("iscsi", "unexport", volume, "--gateway", first)
+    site.holder(SECOND, other_than=first)
+
+
 @contextlib.asynccontextmanager
 async def _disk(target, lun):
     path = SinglePath(Session(portal(), target, f"iqn.2026-11.test:lun{lun}", 0, Timers(), lun=lun))

@@ -69,8 +69,10 @@ def test_every_gateway_of_the_subnet_gets_the_same_port_and_the_others_are_named
         assert lines[1:] == [f"group 1 {name}", "portal 10.0.0.50:3260,1"]
 
 
-def test_wider_prefix_does_not_add_a_gateway_of_another_link():
-    assert [*choose([report(1), report(2, "10.0.1.2/24")], "10.0.0.50/16").addresses] == ["g1"]
+@pytest.mark.parametrize("address", ["10.0.0.255/16", "10.0.0.50/25"])
+def test_prefix_must_be_that_of_the_gateways(address):
+    with pytest.raises(UnavailableError, match=r"its subnet is 10\.0\.0\.0/24"):
+        choose([report(1)], address)
 
 
 def test_without_keepalived_the_error_says_what_to_install():
@@ -96,6 +98,14 @@ def test_gateway_that_is_down_keeps_its_place_and_a_moved_one_gets_its_new_addre
 def test_only_gateways_of_all_its_exports_hold_an_address():
     shared = [export("a", (1, 2, 3)), export("b", (2, 3, 4)), export("c", (1,), "10.0.0.51/24")]
     assert floating.members(shared, "10.0.0.50") == {"g2": "10.0.0.2", "g3": "10.0.0.3"}
+
+
+def test_last_gateway_of_a_shared_address_is_not_removed():
+    shared = [export("a"), export("b", (1,))]
+    floating.check_holder_remains(export("a", (1, 3)), shared)
+    floating.check_holder_remains(export("a", (2, 3)), shared[:1])
+    with pytest.raises(InvalidArgumentError, match="no other gateway serves all"):
+        floating.check_holder_remains(export("a", (2, 3)), shared)
 
 
 def test_conflicting_addresses_are_refused():
