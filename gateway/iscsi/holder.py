@@ -81,6 +81,7 @@ class Holder:
         self._unit_heard_s = time.monotonic()
         self._unit_problem = ""
         self._problems: Mapping[str, str] = {}
+        """By floating and own address, so that none outlasts a change of the latter."""
         self._is_releasing = False
         self._spread_s = 0.0
         """When the other gateways know of the newest connection."""
@@ -115,7 +116,7 @@ class Holder:
             return f"{lacking} shares the address, but lacks this gateway; repeat its --floating"
         lost = addresses.unreachable([rules.format_portal(own, rules.DEFAULT_PORT)])
         found = (self._of_unit(), *(f"{own}: {why}" for why in lost.values()))
-        return next(filter(None, found), self._problems.get(ip, ""))
+        return next(filter(None, found), self._problems.get(f"{ip} {own}", ""))
 
     def _of_unit(self) -> str:
         is_silent = time.monotonic() > self._unit_heard_s + UNIT_SILENCE_S

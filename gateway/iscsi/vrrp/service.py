@@ -95,8 +95,9 @@ class Service:
 
     def _ask(self) -> None:
         problems = {
-            str(ip): address.problem or self._keepalived.problem
-            for ip, address in self._addresses.items()
+            f"{one.ip} {one.source}": address.problem or self._keepalived.problem
+            for one in self._offers
+            if (address := self._addresses.get(one.ip))
         }
         request = {"ask": "floating", "problem": self._problem, "problems": problems}
         with contextlib.suppress(CopygateError, ValueError, KeyError, TypeError):
@@ -109,7 +110,11 @@ class Service:
         instances = set()
         for one in offers:
             address = self._addresses[one.ip]
-            before, address.problem = address.problem, self._check(one, address)
+            before = address.problem
+            try:
+                address.problem = self._check(one, address)
+            except network.ERRORS as error:  # the other addresses may still work
+                address.problem = f"copygate-portal cannot check the address: {reason_of(error)}"
             if address.problem not in ("", before):
                 log.error("cannot hold %s: %s", one.ip, address.problem)
             if address.is_ours and address.link is not None:

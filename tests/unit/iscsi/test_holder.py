@@ -33,6 +33,18 @@ def test_address_of_a_removed_export_is_not_taken_for_the_machines_own():
     assert holder.floating_ips() == {IP}
 
 
+def test_problem_of_an_earlier_own_address_is_not_reported():
+    holder = Holder(None, "g1", {}, lambda: None)
+
+    def problem_at(own):
+        gateways = [{"gateway": "g1", "address": own}]
+        holder.follow([ExportRecord(iqn="t", floating=f"{IP}/24", gateways=gateways)])
+        holder.answer_portal({"problem": "", "problems": {f"{IP} 127.0.0.1": "no interface"}})
+        return holder.problem(IP)
+
+    assert (problem_at("127.0.0.1"), problem_at("127.0.0.2")) == ("no interface", "")
+
+
 def hear(peers, now_s, heard_s, *hosts, holds=True):
     report = GatewayReport(gateway="g1", heard_ms_ago=int((now_s - heard_s) * 1000))
     report.targets.add(iqn="t", serving=True, held_s=5 if holds else None)
