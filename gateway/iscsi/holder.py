@@ -26,6 +26,8 @@ LOOK_S = 0.5
 PEERS_S = 2.0
 SPREAD_S = PEERS_S + 1.0
 """The other gateways know of a connection this long after it was first reported."""
+MDS_SILENCE_S = 5.0
+"""Shorter than the time after which a LUN on standby becomes unavailable without the MDS."""
 UNIT_SILENCE_S = 5.0
 RELEASE_S = 3.0
 REMOVAL_S = 15.0
@@ -78,7 +80,7 @@ class Holder:
         self._addresses: dict[str, _Address] = {}
         self._removed_s: dict[str, float] = {}
         """When each address that this machine may still have has left the records."""
-        self._unit_heard_s = time.monotonic()
+        self._mds_heard_s = self._unit_heard_s = time.monotonic()
         self._unit_problem = ""
         self._problems: Mapping[str, str] = {}
         """By floating and own address, so that none outlasts a change of the latter."""
@@ -137,6 +139,9 @@ class Holder:
         targets = (one for one in self._targets.values() if one.wanted.floating == ip)
         usable = [is_usable for one in targets for is_usable in _usable(one)]
         names, since_s, now_s = [*address.members], address.held_since_s, time.monotonic()
+        # A takeover needs the MDS. Without it, the holder's idle LUNs may be the first to fail.
+        if since_s is None and now_s > self._mds_heard_s + MDS_SILENCE_S:
+            usable = [False]
         # Consecutive addresses prefer different gateways.
         place = (names.index(self._gateway) + floating.router_id(ip)) % len(names)
         rank = _RANKS - place * (_RANKS // len(names))
@@ -197,6 +202,7 @@ class Holder:
             await asyncio.sleep(PEERS_S if is_member else LOOK_S)
 
     def _hear(self, reports: Sequence[GatewayReport]) -> None:
+        self._mds_heard_s = time.monotonic()
         for address in self._addresses.values():
             address.knows_peers = True
             for report in (one for one in reports if one.gateway != self._gateway):

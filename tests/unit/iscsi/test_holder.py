@@ -2,6 +2,7 @@
 """Which gateway gets a floating address, and what it remembers of the others."""
 
 import itertools
+from types import SimpleNamespace
 
 import pytest
 from gateway.proto.export_pb2 import GatewayReport
@@ -43,6 +44,25 @@ def test_problem_of_an_earlier_own_address_is_not_reported():
         return holder.problem(IP)
 
     assert (problem_at("127.0.0.1"), problem_at("127.0.0.2")) == ("no interface", "")
+
+
+def test_gateway_without_the_mds_does_not_outrank_a_holder_with_a_failed_lun(monkeypatch):
+    wanted = SimpleNamespace(floating=IP, luns=[SimpleNamespace(number=1)])
+    target = SimpleNamespace(wanted=wanted, open_portals=1, states=lambda: {1: "standby"})
+    holder = Holder(None, "g1", {"t": target}, lambda: None)
+    gateways = [{"gateway": "g1", "address": "10.0.0.1"}]
+    holder.follow([ExportRecord(iqn="t", floating=f"{IP}/24", gateways=gateways)])
+    monkeypatch.setattr("gateway.iscsi.addresses.assigned", set)
+
+    def outranks_after(silence_s):
+        monkeypatch.setattr("gateway.iscsi.holder.time", SimpleNamespace(monotonic=lambda: 100))
+        holder._hear([])
+        later = SimpleNamespace(monotonic=lambda: 100 + silence_s)
+        monkeypatch.setattr("gateway.iscsi.holder.time", later)
+        [own] = holder.answer_portal({"problem": "", "problems": {}})["offers"]
+        return own["priority"] > priority([True, False], 1, holds=True, has_hosts=True)
+
+    assert [outranks_after(silence_s) for silence_s in (3, 6)] == [True, False]
 
 
 def hear(peers, now_s, heard_s, *hosts, holds=True):
