@@ -9,6 +9,7 @@ import functools
 import json
 import logging
 import os
+import re
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -59,14 +60,20 @@ class App(Session):
         if not self.json:
             click.echo(text)
 
-    def confirm(self, question: str) -> None:
-        """Asks before something that cannot be undone; who cannot be asked has to give --yes."""
+    def confirm(self, question: str, names: Sequence[str] = ()) -> None:
+        """Prompts before an operation that cannot be undone. Without a terminal, --yes is needed.
+
+        With `names`, the answer must be those, in any order.
+        """
         if self.json or not sys.stdin.isatty():
             raise InvalidArgumentError(
                 "this operation cannot be undone and requires confirmation",
                 hint="cannot prompt in non-interactive mode; run the command again with --yes",
             )
-        click.confirm(question, abort=True)
+        if not names:
+            click.confirm(question, abort=True)
+        elif set(re.findall(r"[^\s,]+", click.prompt(question))) - {"and"} != set(names):
+            raise InvalidArgumentError(f"the answer was not: {' '.join(names)}")
 
 
 def console(*, stderr: bool = False) -> Console:

@@ -20,9 +20,7 @@ if TYPE_CHECKING:
     from gateway.setup.run import Outcome
 
 _FILE = click.Path(dir_okay=False, exists=True, resolve_path=True)
-_NEXT = (
-    "On each further machine, run `copygate setup --join --disk DIRECTORY` and paste this token."
-)
+_NEXT = "On each further machine, run `copygate setup {} --disk DIRECTORY` and paste this token."
 _RETURN = "On each other machine, run `copygate setup --replace-secrets --join` with this token."
 _WARNING = "It is valid for one hour, and gives full access to the cluster."
 
@@ -58,15 +56,24 @@ _WARNING = "It is valid for one hour, and gives full access to the cluster."
     "--only-server", is_flag=True, help="Give up the other servers, and continue with this one."
 )
 @click.option(
+    "--keep-disks", is_flag=True,
+    help="With --only-server, keep the others' replicas, because their data disks will return.",
+)  # fmt: skip
+@click.option(
     "--rebuild", is_flag=True,
-    help="With --disk, make a new server for the disks of a cluster that has lost all of them. "
+    help="With --disk, make a new server for the disks of a cluster that has lost all of them, or "
+    "add a forgotten disk. "
     "Alone, finish that, or replace an etcd that has lost its data.",
 )  # fmt: skip
 @click.option(
     "--from-backup", "backups", multiple=True, type=_FILE, metavar="FILE",
     help="With --rebuild, on the first machine: a backup mds-TIME.sqlite or fs-TIME.sqlite.",
 )  # fmt: skip
-@click.option("--reset", is_flag=True, help="Undo a cluster or a join that holds no data.")
+@click.option(
+    "--reset", is_flag=True,
+    help="Undo a cluster or a join that holds no data. On a server that was given up, and during a "
+    "rebuild, undo the setup and keep the data disks.",
+)  # fmt: skip
 @click.option(
     "--replace-secrets", is_flag=True,
     help="After a leak, replace the authorities of the cluster and of etcd. Run it on one server, "
@@ -107,6 +114,7 @@ def setup(
     restart: bool,
     adopt: bool,
     only_server: bool,
+    keep_disks: bool,
     rebuild: bool,
     backups: tuple[str, ...],
     reset: bool,
@@ -130,19 +138,12 @@ def setup(
     """
     if click.get_current_context().invoked_subcommand is not None:
         return
-    from gateway.backup import location  # noqa: PLC0415 - slow imports
-    from gateway.setup import disk_change, run, survivor  # noqa: PLC0415
+    from gateway.setup import disk_change, run, survivor  # noqa: PLC0415 - slow imports
     from gateway.setup import rebuild as rebuilding  # noqa: PLC0415
     from gateway.setup import reset as resetting  # noqa: PLC0415
     from gateway.setup import restart as restarts  # noqa: PLC0415
     from gateway.setup.model import Request  # noqa: PLC0415
 
-    settings = {"report": {key: value for key, value in mail.items() if value is not None}}
-    if backup_target is not None and backup_target.startswith(location.S3):
-        location.parse_bucket(backup_target)
-        settings["backup"] = {"target": backup_target}
-    elif backup_target is not None:
-        settings["backup"] = {"target": str(location.parse_directory(backup_target).resolve())}
     if "" in (
         *disks,
         address,
@@ -164,7 +165,7 @@ def setup(
         rebuild=rebuild and bool(disks),
         backups=backups,
         check_mounts=not no_mount_check,
-        settings={table: values for table, values in settings.items() if values},
+        settings=_settings(mail, backup_target),
     )
     operations: dict[str, run.Planner | None] = {
         "--restart": partial(restarts.steps, dry_run=dry_run) if restart else None,
@@ -172,13 +173,19 @@ def setup(
         if replace_disk
         else None,
         "--remove-disk": partial(disk_change.removal_steps, remove_disk) if remove_disk else None,
-        "--only-server": survivor.steps if only_server else None,
+        "--only-server": partial(
+            survivor.steps, survivor.KEEPING if keep_disks else survivor.OPTION
+        )
+        if only_server
+        else None,
         "--rebuild": rebuilding.steps if rebuild and not disks else None,
         "--reset": resetting.steps if reset else None,
     }
     chosen = {option: planner for option, planner in operations.items() if planner}
     if new_token and dry_run:
         raise click.UsageError("--new-token has no --dry-run")
+    if keep_disks and not only_server:
+        raise click.UsageError("--keep-disks needs --only-server")
     if join + adopt + bool(remove) > 1 or (new_token and request != Request()):
         raise click.UsageError("give only one of --join, --adopt, --remove and --new-token")
     if chosen and (
@@ -190,7 +197,7 @@ def setup(
     if new_token:
         token = run.new_token()
         app.emit({"token": token}, lambda: click.echo(token))
-        notice(f"{_NEXT} {_WARNING}")
+        notice(f"{_next(rebuilds=run.is_rebuilding())} {_WARNING}")
         return
 
     def read_token() -> str:
@@ -200,7 +207,9 @@ def setup(
 
     def confirm(loss: str) -> None:
         notice(loss)
-        if not yes:
+        if only_server and not yes:
+            app.confirm("Type the names of the machines that are off", survivor.other_names())
+        elif not yes:
             app.confirm("Continue?")
 
     start = partial(run.set_up, request, read_token)
@@ -210,11 +219,28 @@ def setup(
         start = partial(run.carry_out, planner)
     with progress_bar(app) as bar:
         outcome = start(dry_run=dry_run, notice=notice, progress=bar, confirm=confirm)
-    advice = _RETURN if replace_secrets else _NEXT
-    app.emit(outcome, lambda: _show(outcome, advice, dry_run=dry_run))
+    rebuilds = run.is_rebuilding()
+    advice = _RETURN if replace_secrets else _next(rebuilds=rebuilds)
+    app.emit(outcome, lambda: _show(outcome, advice, dry_run=dry_run, has_web=not rebuilds))
 
 
-def _show(outcome: Outcome, advice: str, *, dry_run: bool) -> None:
+def _settings(mail: dict[str, Any], backup_target: str | None) -> dict[str, dict[str, Any]]:
+    from gateway.backup import location  # noqa: PLC0415 - slow import
+
+    settings = {"report": {key: value for key, value in mail.items() if value is not None}}
+    if backup_target is not None and backup_target.startswith(location.S3):
+        location.parse_bucket(backup_target)
+        settings["backup"] = {"target": backup_target}
+    elif backup_target is not None:
+        settings["backup"] = {"target": str(location.parse_directory(backup_target).resolve())}
+    return {table: values for table, values in settings.items() if values}
+
+
+def _next(*, rebuilds: bool) -> str:
+    return _NEXT.format("--rebuild --join" if rebuilds else "--join")
+
+
+def _show(outcome: Outcome, advice: str, *, dry_run: bool, has_web: bool) -> None:
     if dry_run and outcome.steps:
         click.echo("\n  ".join(["nothing was changed; the steps would be:", *outcome.steps]))
     elif not outcome.steps:
@@ -229,7 +255,7 @@ def _show(outcome: Outcome, advice: str, *, dry_run: bool) -> None:
         click.echo(
             f"The browser warns about its certificate, whose SHA-256 is:\n  {web.fingerprint}"
         )
-    elif outcome.token is not None:
+    elif outcome.token is not None and has_web:
         click.echo("For the web page: copygate web login")
     if outcome.token is not None:
         click.echo(f"\n{advice}\n{_WARNING}\n\n{outcome.token}")

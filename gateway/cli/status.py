@@ -3,8 +3,11 @@
 
 from __future__ import annotations
 
+import contextlib
+import os
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -13,6 +16,7 @@ from gateway.base.results import to_json
 from gateway.cli import disk, machine
 from gateway.cli.app import App, pairs, pass_app, table
 from gateway.cli.pool import show_pools
+from gateway.errors import CopygateError
 from gateway.health import advice, daemons, health, machines, outages
 from gateway.health import scrub as api_scrub
 from gateway.health.filesystems import WriteQueue
@@ -22,6 +26,9 @@ from gateway.health.switch_off import Survey
 from gateway.proto.export_pb2 import GatewayReport
 from gateway.units import format_period, format_size
 from gateway.volumes.attributes import FS_DEFAULT
+
+if TYPE_CHECKING:
+    from gateway.setup.state import Local
 
 FAILING = 1
 DAMAGED_SHOWN = 10
@@ -53,9 +60,38 @@ def status(app: App, check: bool, ready: bool = False) -> int:
     volumes open. It names the disks, volumes and file systems that need attention. For all disks,
     see `copygate disk list`.
     """
-    found = health.status(app)
+    try:
+        found = _with_lost_schedule(health.status(app))
+    except CopygateError as error:
+        if (local := _local_setup()) and (own := local.machine) and own.given_up_by:
+            error.hint = own.way_back
+        raise
     app.emit(found, lambda: _show(found))
     return FAILING if (check and not found.healthy) or (ready and not found.ready) else 0
+
+
+def _local_setup() -> Local | None:
+    """What setup has stored on this machine. Only root can read it."""
+    if not os.access("/var/lib/copygate-setup", os.R_OK):
+        return None
+    from gateway.setup import state  # noqa: PLC0415 - slow import
+
+    with contextlib.suppress(OSError, ValueError):
+        return state.load()
+    return None
+
+
+def _with_lost_schedule(found: Status) -> Status:
+    """The MDS does not know that the cluster was rebuilt."""
+    local = _local_setup()
+    if not (local and local.machine and local.cluster and local.cluster.server(local.machine)):
+        return found
+    if local.machine.rebuilds != found.cluster or "backup" in local.cluster.secrets.settings:
+        return found
+    warning = (
+        "no backups are scheduled since the rebuild; run: copygate setup --backup-target TARGET"
+    )
+    return replace(found, warnings=(warning, *found.warnings))
 
 
 def _show(found: Status) -> None:

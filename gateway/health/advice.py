@@ -164,9 +164,13 @@ def _disks(status: Status) -> Iterator[str]:
     down = {one.machine: one for one in outages.find(status)}
     dead = {name for name, one in down.items() if one.is_dead and not one.has_one_service}
     for server in refused[:SHOWN]:
-        yield (
-            f"empty and resync chunkserver {server.id}: copygate rejoin {shlex.quote(server.data)}"
-        )
+        rejoin = f"chunkserver {server.id}: copygate rejoin {shlex.quote(server.data)}"
+        if "--keep-data" in (server.refused or ""):
+            yield f"continue with the only copy, which is outdated, on {rejoin} --keep-data"
+        elif status.copysets.without_majority:
+            yield f"keep the data of chunkserver {server.id}: it may be the only copy"
+        else:
+            yield f"empty and resync {rejoin}"
     for server in [s for s in away if not s.refused and s.address and s.server not in down][:SHOWN]:
         yield f"start chunkserver {server.id}: {server.data} at {server.address}"
     for server in failed[:SHOWN]:

@@ -31,6 +31,17 @@ def own() -> list[str]:
     return []
 
 
+def has_link(address: str) -> bool:
+    """Whether an interface with this address is up and has a carrier."""
+    with contextlib.suppress(OSError, subprocess.CalledProcessError):
+        return any(
+            "LOWER_UP" in link["flags"] and one.get("local") == address
+            for link in json.loads(subprocess.check_output(["ip", "-json", "address", "show"]))
+            for one in link.get("addr_info", ())
+        )
+    return True
+
+
 def is_usable(address: str) -> bool:
     """Whether this machine has the address, and others could reach it there."""
     with contextlib.suppress(ValueError):

@@ -41,6 +41,7 @@ DISK_OVERHEAD = 2 << 30
 _HOST_FILE_SYSTEMS = ("ext4", "xfs", "btrfs")
 _BY_HAND = "setup does not change a cluster that was set up by hand"
 _UNDO = "undo its setup with: copygate setup --reset"
+_BEGIN_AGAIN = "if that machine has left, begin again with `copygate setup --reset` on each machine"
 _UP_CARRIED = {"data", "volume", "iscsi", "web", "timeout", "group", "allow_remote", "run_dir"}
 _UP_CARRIED |= {"wal_size", "backlog", "chunk_cache", "scrub_rate"}
 
@@ -202,27 +203,28 @@ def check_joining(
             hint="add --rebuild if this machine has some of them; otherwise join afterwards",
         )
     if machine.rebuilds and not remote.cluster.rebuilding:
-        raise InvalidArgumentError(
-            "the cluster is not being rebuilt", hint="use --replace with the machine's former name"
-        )
+        kept_disks.check_late(machine, facts, remote)
     if abs(remote.clock_ahead_s) > CLOCK_SKEW_S:
         raise ConfigError(
             f"this machine's clock differs from the cluster's by {abs(remote.clock_ahead_s)} s",
             hint="synchronize the clocks, for example with systemd-timesyncd",
         )
+    again = _BEGIN_AGAIN if remote.cluster.rebuilding else ""
     for other in remote.cluster.servers:
         if other.address == machine.address and other.name != machine.replaces:
             raise ExistsError(
                 f"{machine.address} is the address of {other.name}",
-                hint=f"if that machine is lost, add --replace {other.name}",
+                hint=again or f"if that machine is lost, add --replace {other.name}",
             )
     is_taken = machine.name in remote.machines or remote.cluster.named(machine.name)
     if is_taken and machine.name != machine.replaces:
         raise ExistsError(
             f"the cluster already has a machine {machine.name}",
-            hint=f"change the host name; if that machine is lost, add --replace {machine.name}",
+            hint="change the host name; "
+            + (again or f"if that machine is lost, add --replace {machine.name}"),
         )
-    if (old := machine.replaces) is not None:
+    old = machine.replaces
+    if old is not None and (remote.cluster.has_given_up_disks(old) or not disks_of(old, status)):
         _check_known(old, remote)
     kept = kept_disks.chunkservers(machine, facts, remote, status)
     if old is None:

@@ -108,7 +108,14 @@ def _force_alone(own: Server) -> None:
         if not any(state.STORES["etcd"].glob("snap/*.snap")):
             raise UnavailableError("etcd has not saved a snapshot")
 
+    def remove_learners() -> None:  # etcd 3.4 can keep them (its issue 20893)
+        for member in etcd.list_members([own]):
+            if member.is_learner and member.name != own.member:
+                request = et.MemberRequest(id=member.id)
+                etcd.call([own], "Cluster/MemberRemove", request, et.MemberChangeResponse)
+
     _start(own, "FORCE_NEW_CLUSTER=true", "SNAPSHOT_COUNT=1")
+    patiently(remove_learners)
     patiently(check_snapshot)
     _start(own)
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Stops a server that returns after the cluster has given it up.
+"""Stops a server that returns after the cluster has given it up, and starts it again.
 
 Its identity is revoked, so it cannot ask an MDS. Its certificate for etcd still works.
 """
@@ -8,25 +8,41 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterable, Iterator
+from dataclasses import replace
 
 from gateway.errors import CopygateError
 from gateway.mds.store import Space, backup, seal
 from gateway.mds.store.leadership import Keys
 from gateway.proto import etcd_pb2 as et
 from gateway.proto import security_pb2 as sec
-from gateway.setup import adoption, etcd, etcd_repair, layout, state, systemd
+from gateway.setup import (
+    addresses,
+    adoption,
+    etcd,
+    layout,
+    rebuild_actions,
+    reset_actions,
+    state,
+    survey,
+)
 from gateway.setup.actions import Actions
-from gateway.setup.model import Cluster, Machine
+from gateway.setup.model import Applied, Cluster, Machine
 from gateway.setup.step import Step
 
 
-def plan(machine: Machine, cached: Cluster, records: Iterable[Cluster]) -> list[Step]:
+def plan(
+    machine: Machine, applied: Applied, cached: Cluster, records: Iterable[Cluster]
+) -> list[Step]:
     """Pure. An older record, as after a restore, can lack a server too."""
     for record in records:
         is_former = any(one.uid == machine.uid for one in record.former)
         if record.server(machine) is None and (is_former or record.revision > cached.revision):
             text = "stop and disable all services: the cluster has given this server up"
-            return [Step(text, withdraw)]
+            stopped = replace(machine, given_up_by=tuple(one.name for one in record.servers))
+            return [
+                Step(text, reset_actions.stop, tuple(reversed(_units(applied)))),
+                Step(stopped.way_back, Actions.save_machine, stopped),
+            ]
     return []
 
 
@@ -35,7 +51,11 @@ def steps() -> list[Step]:
     machine, cached = local.machine, local.cluster
     if not (machine and cached and cached.has_own_etcd and cached.server(machine)):
         return []
-    return plan(machine, cached, _records(machine, cached))
+    return (
+        []
+        if machine.given_up_by
+        else plan(machine, local.applied, cached, _records(machine, cached))
+    )
 
 
 def _records(machine: Machine, cached: Cluster) -> Iterator[Cluster]:
@@ -50,10 +70,32 @@ def _records(machine: Machine, cached: Cluster) -> Iterator[Cluster]:
                     yield state.decode(sec.SetupRecord.FromString(value))
 
 
-def withdraw(actions: Actions) -> None:
-    """The stores are renamed, so that no service starts on them, and the machine can join anew."""
-    units = [unit for unit in state.load().applied.units if unit != layout.FOLLOWER]
-    systemd.systemctl("disable", "--now", *units)
-    for path in (state.STORES["etcd"], *etcd_repair.COPIES.values()):
-        backup.rename(path)
-    actions.leave()
+def _units(applied: Applied) -> list[str]:
+    return [unit for unit in applied.units if unit != layout.FOLLOWER]
+
+
+def return_steps() -> list[Step]:
+    local = state.load()
+    if not ((machine := local.machine) and machine.given_up_by and local.cluster):
+        return []
+    replace(machine, given_up_by=()).check_nothing_pending()
+    if not addresses.has_link(machine.address):
+        raise survey.link_is_down(machine.address)
+    if survey.running([one for one in local.cluster.servers if one.name in machine.given_up_by]):
+        machine.check_nothing_pending()
+    return plan_return(machine, local.applied)
+
+
+def plan_return(machine: Machine, applied: Applied) -> list[Step]:
+    """Pure. No start waits, because the quorum needs another server that was given up."""
+    others = " and ".join(machine.given_up_by)
+    loss = (
+        f"This returns to the data from before {others} continued without this server, and "
+        f"discards all that was written there since. Keep {others} turned off. Run this command on "
+        "each server that was given up, then replace the rest as `copygate status` advises, "
+        "reinstalled and with empty disks."
+    )
+    starts = (Step(f"enable and start {u}", rebuild_actions.launch, u) for u in _units(applied))
+    back = replace(machine, given_up_by=())
+    first, *rest = *starts, Step("record that this server is back", Actions.save_machine, back)
+    return [first.confirmed(loss), *rest]

@@ -3,27 +3,39 @@
 
 from __future__ import annotations
 
-from gateway.errors import BusyError, ExistsError, InvalidArgumentError, NotFoundError
+from gateway.errors import ExistsError, InvalidArgumentError, NotFoundError
 from gateway.health.status import Chunkserver, Status
 from gateway.setup.model import Facts, Machine, Place, Remote, Request
+
+_OTHER_DISK = "use an empty disk instead, and keep this one until you have checked the volumes"
 
 
 def check_disk(path: str, place: Place, request: Request, facts: Facts) -> None:
     """What can be checked before the cluster is known."""
-    is_new = facts.machine is None
-    if facts.cached and facts.cached.rebuilding and not is_new:
-        raise BusyError("the cluster is being rebuilt", hint="add this disk afterwards")
-    if request.rebuild and is_new and not place.cluster:
+    machine = facts.machine
+    is_rebuilding = bool(machine and facts.cached and facts.cached.rebuilding)
+    if (request.rebuild or is_rebuilding) and not place.cluster:
         raise NotFoundError(
             f"{path}/copygate has no chunkserver's data",
-            hint="give only the cluster's data disks, and add empty ones after the rebuild",
+            hint="mount the cluster's data disk there; add empty disks after the rebuild",
         )
-    if place.has_data and not (place.cluster and is_new and (request.replace or request.rebuild)):
-        reuse = "; if this machine was reinstalled, add --join --replace with its former name"
-        raise ExistsError(
-            f"{path}/copygate is not empty",
-            hint="use an empty disk" + reuse * bool(place.cluster and is_new),
-        )
+    if machine and machine.rebuilds and (request.rebuild or is_rebuilding):  # a forgotten disk
+        _check_cluster(f"{path}/copygate", place.cluster, machine.rebuilds)
+    elif place.has_data and (
+        machine or not (place.cluster and (request.replace or request.rebuild))
+    ):
+        raise ExistsError(f"{path}/copygate is not empty", hint=_use_of(place, machine))
+
+
+def _use_of(place: Place, machine: Machine | None) -> str:
+    if machine and place.cluster and place.cluster == machine.rebuilds:
+        return "if the rebuild has left this disk out, add --rebuild"
+    if machine or not place.cluster:
+        return "use another disk that is empty"
+    return (
+        "to keep its data, use --join --replace with the machine's former name, or --rebuild "
+        "--join if all servers were lost; otherwise use another disk that is empty"
+    )
 
 
 def _with_data(machine: Machine, facts: Facts) -> dict[str, Place]:
@@ -52,8 +64,9 @@ def cluster_of(machine: Machine, facts: Facts) -> str:
 
 def describe_rebuild(facts: Facts) -> str:
     lines = [
-        "This makes new servers for these disks. If a former server is left, use --only-server "
-        "there instead, and otherwise keep them all off.",
+        "This makes new servers for these disks, so all former servers must be lost. If two are "
+        "left, use --join --replace instead. If one is left, run there: copygate setup "
+        "--only-server --keep-disks",
         "The volumes keep their data. The settings for backups and mail are lost.",
         "Users that are newer than the backup are lost."
         if any(facts.backups.values())
@@ -65,6 +78,28 @@ def describe_rebuild(facts: Facts) -> str:
     return "\n".join(lines)
 
 
+def describe_unnamed(machine: Machine, facts: Facts) -> str:
+    """Empty unless a machine that replaces another one has brought only some of its disks."""
+    status = facts.remote.status if facts.remote else None
+    if not (status and machine.replaced_disks and _with_data(machine, facts)):
+        return ""
+    lost = (one.data for one in status.chunkservers if one.id in machine.replaced_disks)
+    return (
+        f"{machine.replaces} also had {', '.join(lost)}. This gives up each of those disks, and "
+        "rebuilds its replicas. If a disk still exists, mount it and add it with --disk instead."
+    )
+
+
+def check_late(machine: Machine, facts: Facts, remote: Remote) -> None:
+    """A finished rebuild knows the disks of a forgotten machine only by their IDs."""
+    disks = {place.disk for place in _with_data(machine, facts).values()}
+    if "" not in remote.disks or not disks.isdisjoint(remote.disks):
+        raise InvalidArgumentError(
+            "the cluster is not being rebuilt",
+            hint="instead of --rebuild, use --replace with the machine's former name",
+        )
+
+
 def chunkservers(
     machine: Machine, facts: Facts, remote: Remote, status: Status
 ) -> list[Chunkserver]:
@@ -72,14 +107,16 @@ def chunkservers(
     kept: list[Chunkserver] = []
     for data, place in _with_data(machine, facts).items():
         _check_cluster(data, place.cluster, remote.cluster.rebuilding or status.cluster)
-        if remote.cluster.rebuilding:
+        if machine.rebuilds:
             continue
+        if any(one.uid in place.gave_up for one in remote.cluster.servers):
+            raise ExistsError(
+                f"{data} has continued alone after --only-server, so it differs from the cluster",
+                hint=_OTHER_DISK,
+            )
         disk = next((d for d in status.chunkservers if d.id == remote.disks.get(place.disk)), None)
         if disk is None or disk.retiring:
-            raise ExistsError(
-                f"the cluster has given up the disk of {data}",
-                hint="delete that directory, and run the command again",
-            )
+            raise ExistsError(f"the cluster has given up the disk of {data}", hint=_OTHER_DISK)
         if disk.server != machine.replaces:
             raise ExistsError(f"{data} is a disk of {disk.server}, not of {machine.replaces}")
         kept.append(disk)

@@ -81,8 +81,22 @@ class Machine:
     """The options of an operation that has begun. Until it ends, the machine follows no record."""
     stage: int = 0
     """How far that operation has come, where no other fact shows it."""
+    given_up_by: tuple[str, ...] = ()
+    """The servers that have continued without this one, which has therefore stopped."""
+
+    @property
+    def way_back(self) -> str:
+        """For a server that was given up."""
+        others = " and ".join(self.given_up_by)
+        return (
+            f"{others} continued without this server, which has stopped and kept its data; to join "
+            "that side, begin with `copygate setup --reset`; if it was a mistake, turn "
+            f"{others} off, and run `copygate setup` on each server that was given up"
+        )
 
     def check_nothing_pending(self) -> None:
+        if self.given_up_by:
+            raise BusyError("the cluster has given this server up", hint=self.way_back)
         if self.pending:
             raise BusyError(
                 "an earlier command is unfinished", hint=f"run: copygate setup {self.pending}"
@@ -107,6 +121,8 @@ class Server:
     free_bytes: int = 0
     """On its disks, when it joined."""
     is_ready: bool = False
+    keeps_disks: bool = False
+    """It was given up, but its disks were not."""
 
     def __post_init__(self) -> None:
         checked_name(self.name)
@@ -170,6 +186,10 @@ class Cluster:
     def named(self, name: str | None) -> Server | None:
         return next((one for one in self.servers if one.name == name), None)
 
+    def has_given_up_disks(self, name: str) -> bool:
+        last = next((one for one in reversed(self.former) if one.name == name), None)
+        return last is not None and not last.keeps_disks
+
     def has_vote(self, server: Server) -> bool:
         """In etcd. The second server gets it when the third joins, also after --only-server."""
         return server == self.servers[0] or (self.has_three and len(self.servers) == SERVERS)
@@ -215,6 +235,8 @@ class Place:
     cluster: str = ""
     disk: str = ""
     """The UUIDs in that subdirectory, if a chunkserver has used it."""
+    gave_up: tuple[str, ...] = ()
+    """The `uid` of each server without which its chunkserver has continued."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -191,6 +191,8 @@ def places(paths: Sequence[str]) -> Iterator[tuple[str, Place]]:
         place = Place(True, str(mount.target), mount.kind, is_persistent, has_data, free)
         with contextlib.suppress(CopygateError):
             place = replace(place, disk=disk_of(data), cluster=Identity(data).record.cluster_uuid)
+        with contextlib.suppress(OSError, ValueError):
+            place = replace(place, gave_up=tuple((data / state.GAVE_UP).read_text().split()))
         yield text, place
 
 

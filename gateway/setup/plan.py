@@ -35,7 +35,10 @@ def plan(request: Request, facts: Facts) -> list[Step]:
     if request.join and facts.machine is None and not facts.has_joined:
         text = "join with the token, and learn this machine's place in the cluster"
         return [Step(text, Actions.join, request.token or "", machine).replanning()]
-    steps = _Planner(request, facts, machine).plan()
+    planner = _Planner(request, facts, machine)
+    steps = planner.plan()
+    if facts.machine is None and (loss := kept_disks.describe_unnamed(planner.machine, facts)):
+        steps[0] = steps[0].confirmed(loss)
     if machine.rebuilds and machine.is_founder and facts.machine is None:
         steps[0] = steps[0].confirmed(kept_disks.describe_rebuild(facts))
     return steps

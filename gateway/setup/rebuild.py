@@ -65,8 +65,7 @@ def _server(facts: Facts) -> tuple[Draft, Server]:
             "this machine is not a server whose setup is complete",
             hint="to rebuild a cluster from its data disks, name them with --disk",
         )
-    if draft.machine.pending:
-        raise BusyError(f"`copygate setup {draft.machine.pending}` is unfinished")
+    draft.machine.check_nothing_pending()
     return draft, draft.server
 
 
@@ -96,7 +95,8 @@ def _renew_etcd(draft: Draft, own: Server, found: Found) -> None:
     if found.silent:
         raise BusyError(
             f"{found.silent[0]} does not answer, and may have newer metadata",
-            hint="start it; if all other servers are lost, use --only-server",
+            hint="start it; if all other servers are lost, use --only-server, with --keep-disks if "
+            "their data disks are intact",
         )
     loss = (
         "etcd continues with this server's metadata. Changes that only other servers have are lost."

@@ -10,12 +10,13 @@ from gateway.health.status import Status
 from gateway.setup import checks, layout, reset_actions, state
 from gateway.setup.actions import Actions
 from gateway.setup.draft import Draft
-from gateway.setup.model import Cluster, Facts, Machine
-from gateway.setup.observe import observe_despite_denial
+from gateway.setup.model import SERVERS, Cluster, Facts, Machine, Request
+from gateway.setup.observe import observe, observe_despite_denial
 from gateway.setup.reset_actions import Contents
 from gateway.setup.step import Step
 
 OPTION = "--reset"
+_SAVE = "save what you need with `copygate export`, and delete it all, volumes with --permanent"
 ABANDON = Step("delete the user and the identity that the token gave", reset_actions.abandon_join)
 
 
@@ -23,8 +24,40 @@ def steps() -> list[Step]:
     local = state.load()
     if local.machine is None:
         return [ABANDON] if local.seeds else []
+    if loss := loss_without_disks(local.machine, local.cluster):
+        return plan_without_disks(
+            observe(Request(repairs=False), asks_cluster=False), local.machine, loss
+        )
     facts = observe_despite_denial()
     return plan(facts, local.machine, reset_actions.observe_contents(local.machine))
+
+
+def loss_without_disks(machine: Machine, cached: Cluster | None) -> str:
+    """Empty unless the machine can be reset without its cluster, and keep its disks."""
+    if machine.given_up_by:
+        return (
+            "This deletes the identities and the metadata of this server, which can then no longer "
+            f"return without {' and '.join(machine.given_up_by)}. Its data disks stay as they are."
+        )
+    if machine.rebuilds and (cached is None or cached.rebuilding):
+        return (
+            "This abandons the rebuild, and deletes this machine's new identities and metadata. "
+            "Its data disks stay as they are. Run this command on each machine of the rebuild."
+        )
+    return ""
+
+
+def plan_without_disks(facts: Facts, machine: Machine, loss: str) -> list[Step]:
+    """Pure."""
+    begin = Step("begin the reset", Actions.save_machine, replace(machine, pending=OPTION))
+    units = (*_units(facts, machine), layout.ETCD)
+    text = "delete the metadata and the identities, and keep the data disks"
+    return [
+        begin if machine.pending == OPTION else begin.confirmed(loss),
+        Step("stop and disable the services", reset_actions.stop, units),
+        Step(text, reset_actions.erase, replace(machine, disks=())),
+        Step("remove setup's settings and records", reset_actions.unconfigure, machine),
+    ]
 
 
 def plan(facts: Facts, machine: Machine, contents: Contents) -> list[Step]:
@@ -116,8 +149,11 @@ def _check(draft: Draft, contents: Contents) -> None:
     if contents.held:
         raise BusyError(
             f"the cluster holds data: {', '.join(contents.held)}",
-            hint="delete it first, volumes with --permanent; to give up only this machine, turn it "
-            f"off and run on a new one: copygate setup --join --replace {machine.name}",
+            hint="to give up only this machine, turn it off and run on a new one: copygate setup "
+            f"--join --replace {machine.name}; to dissolve the cluster, {_SAVE}"
+            if cluster.has_three and len(cluster.servers) == SERVERS
+            else f"{_SAVE}; to move the disks to another machine, see `copygate manual recovery` "
+            "under All servers",
         )
     if not has_begun:
         _check_disks(machine, contents, status)
@@ -131,7 +167,7 @@ def _check_disks(machine: Machine, contents: Contents, status: Status) -> None:
         if data not in admitted or status.not_fit:
             raise BusyError(
                 f"{data} is not empty, and the cluster does not confirm that it holds no data",
-                hint="start its chunkserver, and see `copygate status`; if you are sure, empty it",
+                hint="it may have the only copy; start its chunkserver, and see `copygate status`",
             )
 
 

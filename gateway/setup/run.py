@@ -101,12 +101,19 @@ def set_up(
     before = state.load()
     if request.join and before.machine is None and not before.seeds:
         request = replace(request, token=checked_token(read_token()))
-    planner = _planner(request)
+    planner, settle_s = _planner(request), SETTLE_S
+    if before.machine and before.machine.given_up_by and request == Request():
+        planner, settle_s = former.return_steps, DISCOVERY_S
     if request.address and readdress.is_wanted(request, before.machine):
         planner = partial(readdress.steps, request.address)
     try:
         outcome = carry_out(
-            planner, dry_run=dry_run, notice=notice, progress=progress, confirm=confirm
+            planner,
+            dry_run=dry_run,
+            notice=notice,
+            progress=progress,
+            confirm=confirm,
+            settle_s=settle_s,
         )
     except CopygateError as error:
         if request.join and not dry_run:
@@ -182,7 +189,9 @@ def carry_out(
         outcome,
         survives_machine_loss=summary.is_redundant(after.cluster, status),
         summary=(*summary.describe(after.cluster, status), *_boot_warnings(after.machine)),
-        web=web_page.describe(after, with_link=not (before and before.is_done)),
+        web=None
+        if after.cluster.rebuilding
+        else web_page.describe(after, with_link=not (before and before.is_done)),
     )
 
 
@@ -211,6 +220,10 @@ def new_token() -> str:
     uses = max(1, SERVERS - len(local.cluster.servers))
     with state.session(local.servers, "admin") as admin:
         return patiently(lambda: Security(admin).create_token(TOKEN_ROLES, uses=uses)).token or ""
+
+
+def is_rebuilding() -> bool:
+    return bool((cluster := state.load().cluster) and cluster.rebuilding)
 
 
 def _check_system() -> None:
@@ -278,7 +291,8 @@ def follow() -> None:
     while True:
         try:
             local = state.load()
-            is_done = local.machine is not None and local.machine.is_done
+            machine = local.machine
+            is_done = machine is not None and machine.is_done and not machine.given_up_by
             revision = _revision(local) if is_done else None
             if is_done and (revision is None or revision != followed) and former.steps():
                 with _locked():

@@ -21,6 +21,8 @@ DIRECTORY = Path("/var/lib/copygate-setup")
 MACHINE, APPLIED, CLUSTER, SEEDS = "machine.json", "applied.json", "cluster.json", "joined.json"
 ENROLLED = "enrolled"
 """Exists if the token has created the machine's own identity, which a refusal must delete."""
+GAVE_UP = "gave-up"
+"""In a chunkserver's directory, for Place.gave_up."""
 IDENTITIES = {
     "machine": identity.SYSTEM_DIRECTORY,
     "admin": Path("/root/.config/copygate/identity"),
@@ -53,7 +55,8 @@ def load() -> Local:
     machine, applied, cluster = _read(MACHINE), _read(APPLIED), _read(CLUSTER)
     if machine is not None:
         disks = tuple(Disk(**one) for one in machine["disks"])
-        lists = {key: tuple(machine.get(key, ())) for key in ("replaced_disks", "backups")}
+        keys = ("replaced_disks", "backups", "given_up_by")
+        lists = {key: tuple(machine.get(key, ())) for key in keys}
         machine = _known(Machine, machine | lists | {"disks": disks})
     return Local(
         machine,

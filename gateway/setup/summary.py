@@ -28,6 +28,16 @@ def _of_exports(status: Status) -> Iterator[tuple[str, str]]:
     yield from ((one.what, one.hint) for one in problems if one.code == "path_lost")
 
 
+def _returns(cluster: Cluster, status: Status) -> Iterator[str]:
+    """For each former server whose disks the cluster still counts on."""
+    for name in sorted({one.name for one in cluster.former}):
+        if cluster.named(name) or cluster.has_given_up_disks(name):
+            continue
+        kept = [one for one in status.chunkservers if one.server == name and not one.retiring]
+        if disks := " ".join(f"--disk {one.data.removesuffix('/copygate')}" for one in kept):
+            yield f"  on the reinstalled {name}: copygate setup --join --replace {name} {disks}"
+
+
 def describe(cluster: Cluster, status: Status | None) -> list[str]:
     if cluster.rebuilding:
         return [
@@ -52,6 +62,7 @@ def describe(cluster: Cluster, status: Status | None) -> list[str]:
             lines.append(
                 "  there are fewer than three servers; to add one: copygate setup --new-token"
             )
+            lines += _returns(cluster, status)
     else:
         first = cluster.servers[0].name
         lines = [

@@ -71,6 +71,13 @@ def running(servers: Sequence[Server]) -> tuple[str, ...]:
         return tuple(dict.fromkeys(server.name for server, _ in compress(probes, found)))
 
 
+def link_is_down(address: str) -> UnavailableError:
+    return UnavailableError(
+        f"this machine's network link for {address} is down, so the other servers may still serve",
+        hint="repair the link, and then see: copygate status",
+    )
+
+
 def etcd_members(server: Server) -> tuple[str, ...]:
     """The names that its member lists. Empty unless that has a leader."""
     with contextlib.suppress(UnavailableError):

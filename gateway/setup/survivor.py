@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from gateway.errors import BusyError, InvalidArgumentError
-from gateway.setup import etcd_repair, survey, survivor_actions
+from gateway.setup import addresses, etcd_repair, survey, survivor_actions
 from gateway.setup.actions import Actions
 from gateway.setup.draft import Draft
 from gateway.setup.model import Facts, Request, Server
@@ -16,6 +16,7 @@ from gateway.setup.step import Step
 from gateway.setup.survey import Damage
 
 OPTION = "--only-server"
+KEEPING = f"{OPTION} --keep-disks"
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,9 +26,14 @@ class Found:
     """The other servers that accept a connection."""
     is_alone: bool = False
     """This server's member of etcd leads, and is the only one."""
+    has_link: bool = True
 
 
-def steps() -> list[Step]:
+def other_names() -> list[str]:
+    return [one.name for one in _servers(observe(Request(repairs=False), asks_cluster=False))[2]]
+
+
+def steps(option: str) -> list[Step]:
     facts = observe(Request(repairs=False))
     draft, own, others = _servers(facts)
     return plan(
@@ -36,17 +42,21 @@ def steps() -> list[Step]:
             survey.local_damage([one.name for one in others]),
             survey.running(others),
             draft.cluster.has_own_etcd and survey.etcd_members(own) == (own.member,),
+            addresses.has_link(own.address),
         ),
+        option,
     )
 
 
-def plan(facts: Facts, found: Found) -> list[Step]:
+def plan(facts: Facts, found: Found, option: str = OPTION) -> list[Step]:
     """Pure. The record changes last, because until then it tells which servers are given up."""
     draft, own, others = _servers(facts)
     machine, names = draft.machine, [one.name for one in others]
     if not others:
         _mark(draft, "", "record that this is the only server")
         return draft.steps
+    if not found.has_link:
+        raise survey.link_is_down(own.address)
     if found.running and not (machine.pending and found.is_alone):
         if machine.pending:
             _mark(draft, "", f"abandon {OPTION}")
@@ -58,12 +68,15 @@ def plan(facts: Facts, found: Found) -> list[Step]:
     if not draft.cluster.has_vote(own):
         raise InvalidArgumentError(
             f"this machine cannot continue without {names[0]}, because no third one had joined",
-            hint="with the data disks, run `copygate setup --rebuild` on a new machine",
+            hint="mount its data disks on a new machine, and run there: copygate setup --rebuild "
+            "--disk DIRECTORY",
         )
-    loss = _describe(names, found.damage)
-    if not machine.pending:
-        _mark(draft, OPTION, f"begin to give up {' and '.join(names)}")
+    loss = _describe(names, found.damage, option)
+    if machine.pending != option:
+        _mark(draft, option, f"begin to give up {' and '.join(names)}")
         draft.steps[-1] = draft.steps[-1].confirmed(loss)
+    gone = (replace(one, keeps_disks=option == KEEPING) for one in others)
+    draft.cluster = replace(draft.cluster, servers=(own, *gone))
     for name in names:
         draft.cluster = draft.cluster.without(name)
     draft.write_files()
@@ -74,13 +87,16 @@ def plan(facts: Facts, found: Found) -> list[Step]:
     draft.add("wait for the metadata server", survivor_actions.await_mds)
     if restarts or facts.remote is None:
         draft.steps[-1] = draft.steps[-1].replanning()
+    text = "label the disks, so that the other servers never take them back"
+    draft.add(text, survivor_actions.label, machine.disks, tuple(one.uid for one in others))
     for name in names:
         draft.add(f"revoke the identities of {name}", Actions.revoke, name)
-    if copysets := found.damage.copysets:
-        text = f"continue {len(copysets)} copysets with their surviving replica"
-        force = Step(text, survivor_actions.force, copysets, found.damage.disks)
-        draft.steps.append(force.confirmed(loss))
-    draft.add("retire the lost disks", survivor_actions.retire, found.damage.disks)
+    if option != KEEPING:
+        if copysets := found.damage.copysets:
+            text = f"continue {len(copysets)} copysets with their surviving replica"
+            force = Step(text, survivor_actions.force, copysets, found.damage.disks)
+            draft.steps.append(force.confirmed(loss))
+        draft.add("retire the lost disks", survivor_actions.retire, found.damage.disks)
     draft.store(f"record that {own.name} is the only server", draft.cluster)
     _mark(draft, "", "record that the recovery is complete")
     return draft.steps
@@ -94,8 +110,8 @@ def _servers(facts: Facts) -> tuple[Draft, Server, list[Server]]:
             f"run {OPTION} on the one of the first three machines that is left",
             hint="if none is, see `copygate manual recovery` for --rebuild",
         )
-    if draft.machine.pending not in ("", OPTION):
-        raise BusyError(f"`copygate setup {draft.machine.pending}` is unfinished")
+    if draft.machine.pending not in (OPTION, KEEPING):
+        draft.machine.check_nothing_pending()
     return draft, own, [one for one in draft.cluster.servers if one != own]
 
 
@@ -105,8 +121,16 @@ def _mark(draft: Draft, pending: str, text: str) -> None:
         draft.add(text, Actions.save_machine, draft.machine)
 
 
-def _describe(names: Sequence[str], damage: Damage) -> str:
-    lines = [f"This gives up {' and '.join(names)} for good, with the data on their disks."]
+def _describe(names: Sequence[str], damage: Damage, option: str) -> str:
+    lines = [
+        f"This gives up {' and '.join(names)}, "
+        + ("but not their data disks." if option == KEEPING else "with the data on their disks."),
+        "Check at the machines that they are turned off. Servers that are only unreachable still "
+        "serve, and all that they have written since this one lost contact is discarded.",
+    ]
+    if option == KEEPING:
+        return "\n".join([*lines, "IO waits until one of them has joined again with its disks."])
+    lines.append("If their data disks are intact, add --keep-disks, which keeps their replicas.")
     if damage.outdated:
         lines.append("These volumes can lose the writes that had not reached the surviving disks:")
         lines += [f"  {path}" for path in damage.outdated]

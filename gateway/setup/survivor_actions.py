@@ -3,9 +3,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import time
 from collections.abc import Collection
 from functools import partial
+from pathlib import Path
 
 from gateway import cancellation
 from gateway.api import recovery
@@ -13,8 +15,10 @@ from gateway.api.copysets import Copyset, Copysets
 from gateway.base.session import Session
 from gateway.errors import BusyError
 from gateway.mds.store import guard
+from gateway.security.identity import replace_file
 from gateway.setup import state
 from gateway.setup.actions import Actions, as_admin
+from gateway.setup.model import Disk
 
 RETURN_S = 60
 """For the chunkservers of the other machines to find the metadata server."""
@@ -38,6 +42,13 @@ def report(actions: Actions, result: recovery.Recovery) -> None:
         actions.notice(f"could not be determined: {line}")
     if any(volume.held for volume in result.unknown_volumes):
         actions.notice("some volumes are held; see `copygate manual recovery` under Held volumes")
+
+
+def label(_actions: Actions, disks: Collection[Disk], uids: Collection[str]) -> None:
+    """From now on these disks differ from those of the servers with these `uids`."""
+    for disk in disks:
+        with contextlib.suppress(OSError):  # a dead disk
+            replace_file(Path(disk.data, state.GAVE_UP), " ".join(uids).encode(), 0o600)
 
 
 def force(actions: Actions, agreed: Collection[str], lost: Collection[int]) -> None:

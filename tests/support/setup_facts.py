@@ -37,7 +37,7 @@ def remote(count, down=(), used=GIB, replicas=None):
         for n in (numbers if has_three else [1])
     ]
     for one in disks:
-        one.pool, one.retiring = "default", False
+        one.pool, one.retiring, one.data = "default", False, "/mnt/d1/copygate"
     members = [Fake(chunkserver=d.id, online=d.online, role="voter") for d in disks[-replicas:]]
     pool = Fake(name="default", used=used, replicas=replicas, state="healthy")
     pool.tolerated_failures = replicas // 2

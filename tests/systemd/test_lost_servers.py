@@ -1,41 +1,22 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Servers that lose etcd's data, their system disk or everything, with the manual's commands."""
 
-import re
-
 import pytest
 from support.machine_clients import Load
-from support.machines import boot, disk_options
+from support.machine_recovery import DISKS, JOIN, SETUP, URI, guest, manual, reinstall
+from support.machines import boot
 from support.machines_killed import KILLED
-from support.tools import ROOT
 from support.waiting import LIMIT_S, wait_until
 
 pytestmark = pytest.mark.timeout(30 * LIMIT_S)
 
-DISKS = 2
 BULK = 128 << 20
-SETUP = f"setup {disk_options(DISKS)}"
-JOIN = f"{SETUP} --join"
-URI = "'nbd+unix:///guest?socket=/run/copygate/nbd.sock'"
 LOSE_ETCD = "systemctl stop copygate-etcd; rm -r /var/lib/copygate-etcd/*"
 RELABEL = """
 from pathlib import Path
 from gateway.chunkserver.identity import Identity
 Identity(Path("/mnt/d9/copygate")).admitted("11111111-1111-1111-1111-111111111111", 1)
 """
-
-
-def manual(heading):
-    """The arguments of each command of a section of docs/recovery.md."""
-    page = (ROOT / "docs/recovery.md").read_text().replace("\\\n", "")
-    section = page.split(f"# {heading}\n")[1].split("\n#")[0]
-    return re.findall(r"(?m)^    node\d# copygate ([^#\n]*)", section)
-
-
-def guest(machine, verb, pattern, first=0):
-    """The volume has a chunk in each copyset."""
-    requests = (f"-c '{verb} -P {pattern} {first + 16 * number}M 4k'" for number in range(24))
-    machine.run(f"qemu-io -f raw {' '.join(requests)} {URI}")
 
 
 def with_files(machine, script):
@@ -65,15 +46,6 @@ def export(network, machines):
         options = f"--gateway {one.name} --portal {one.address}:3260 --allow-remote"
         made = one.copygate(f"iscsi export vol1 {options}" + " --anyone" * (one is machines[0]))
     return Load(network, made["iqn"], made["lun"], [f"{one.address}:3260" for one in machines])
-
-
-def reinstall(network, *machines):
-    for one in machines:
-        one.cut()
-    new = network.add(*(one.number for one in machines), disks=0)
-    for old, one in zip(machines, new, strict=True):
-        one.take_disks(old, DISKS)
-    return new
 
 
 def step_by_step(machine, words):
@@ -154,12 +126,14 @@ def bring_back(survivor, lost, load):
 
     def has_withdrawn(one):
         assert not one.succeeds(f"timeout 5 qemu-io -f raw -r -c 'read -P 2 0 4k' {URI}")
-        return not one.succeeds("test -e /var/lib/copygate-setup || pgrep -u copygate")
+        return not one.succeeds("pgrep -u copygate") and "--reset" in one.refusal("status")
 
     wait_until(lambda: all([*map(has_withdrawn, lost)]), "the end of their services", limits=2)
     load.check()
     token = survivor.copygate("setup --new-token")["token"]
     for one in lost:
+        assert "setup --reset" in one.refusal(JOIN, token)
+        one.copygate("setup --reset --yes")
         assert "not empty" in one.refusal(JOIN, token)
         one.run("rm -r /mnt/d*/copygate")
         joined = one.copygate(JOIN, token)

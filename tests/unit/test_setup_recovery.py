@@ -19,7 +19,7 @@ from support.setup_facts import (
 )
 
 from gateway.errors import CopygateError
-from gateway.setup import former, layout, rebuild, summary, survivor
+from gateway.setup import etcd_repair, former, layout, rebuild, reset, summary, survivor
 from gateway.setup.model import Remote, Request
 from gateway.setup.plan import plan
 from gateway.setup.survey import Damage
@@ -28,11 +28,12 @@ REPLACE = replace(JOIN, replace="node1")
 REBUILD = replace(FIRST, rebuild=True)
 DAMAGE = Damage((1, 2), ("1-1",), ("/vol1",), ("/scratch",))
 FOUND = survivor.Found(DAMAGE)
+STOP = ["stop", "save_machine"]
 
 
-def used(facts, number=1, cluster="ours"):
+def used(facts, number=1, cluster="ours", **changes):
     """The machine has the full disk of this chunkserver."""
-    places = disk(has_data=True, free_bytes=0, cluster=cluster, disk=f"disk{number}")
+    places = disk(has_data=True, free_bytes=0, cluster=cluster, disk=f"disk{number}", **changes)
     return replace(facts, places=places)
 
 
@@ -64,6 +65,8 @@ def test_reinstalled_machine_rebuilds_only_the_disk_that_it_lacks():
     cluster.status.chunkservers.append(Fake(**vars(cluster.status.chunkservers[0]) | {"id": 7}))
     steps = plan(REPLACE, used(joined(1, cluster)))
     assert [step.arguments for step in steps if step.name == "retire"] == [(7,)]
+    assert "also had" in steps[0].loss
+    assert not any(step.loss for step in plan(REPLACE, joined(1, cluster)))
 
 
 def alone():
@@ -88,7 +91,9 @@ def give_up(facts, stop_after=None):
 
 def test_survivor_names_the_volumes_before_its_first_step():
     steps = survivor.plan(alone(), FOUND)
-    assert all(word in steps[0].loss for word in ("node1", "node2", "/vol1", "/scratch"))
+    assert all(
+        word in steps[0].loss for word in ("node1", "node2", "/vol1", "/scratch", "unreachable")
+    )
     assert [step.loss for step in steps if step.name == "force"] == [steps[0].loss]
 
 
@@ -112,6 +117,27 @@ def test_survivor_gives_way_if_a_server_returns_before_etcd_has_changed():
     assert after(marked, step).machine == alone().machine
 
 
+def test_survivor_that_keeps_the_disks_changes_no_copyset():
+    steps = survivor.plan(alone(), FOUND, survivor.KEEPING)
+    assert "unreachable" in steps[0].loss
+    assert "restart_alone" in names(steps)
+    assert not {"force", "retire"} & set(names(steps))
+
+
+@pytest.mark.parametrize("option", [survivor.OPTION, survivor.KEEPING])
+def test_disks_of_a_former_server_return_only_if_they_were_kept(option):
+    steps = survivor.plan(alone(), FOUND, option)
+    [record] = (step.arguments[0] for step in steps if step.name == "store")
+    cluster = replace(remote(3, down=[1, 2]), cluster=record, machines={"node3"})
+    advice = " ".join(summary.describe(record, cluster.status))
+    assert ("--replace node1 --disk /mnt/d1" in advice) == (option == survivor.KEEPING)
+    if option == survivor.KEEPING:
+        assert "start" in actions(REPLACE, used(joined(1, cluster)))
+    else:
+        with pytest.raises(CopygateError, match="no machine node1"):
+            plan(REPLACE, used(joined(1, cluster)))
+
+
 def test_third_server_after_the_survivor_waits_for_the_replicas():
     three = remote(3)
     two = replace(three.cluster, servers=three.cluster.servers[:2])
@@ -123,9 +149,45 @@ def test_old_server_withdraws_only_for_a_later_record():
     without = old.cached.without("node3")
     earlier = replace(without, former=(), revision=1)
     later = replace(earlier, revision=old.cached.revision + 1)
-    for record, expected in ((old.cached, []), (earlier, []), (without, ["withdraw"])):
-        assert names(former.plan(old.machine, old.cached, [record])) == expected
-    assert former.plan(old.machine, old.cached, [old.cached, later])
+    for record, expected in ((old.cached, []), (earlier, []), (without, STOP)):
+        assert names(former.plan(old.machine, old.applied, old.cached, [record])) == expected
+    assert former.plan(old.machine, old.applied, old.cached, [old.cached, later])
+
+
+def given_up():
+    old = member(remote(3))
+    return after(
+        old, former.plan(old.machine, old.applied, old.cached, [old.cached.without("node3")])[-1]
+    )
+
+
+def test_given_up_server_returns_with_all_services_after_a_confirmation():
+    facts = given_up()
+    *starts, last = former.plan_return(facts.machine, facts.applied)
+    assert "node1 and node2" in starts[0].loss
+    assert {layout.FOLLOWER, *(step.arguments[0] for step in starts)} == set(facts.applied.units)
+    assert after(facts, last) == member(remote(3))
+
+
+@pytest.mark.parametrize("is_rebuild", [False, True])
+def test_reset_keeps_the_disks_of_a_given_up_server_and_of_a_rebuild(is_rebuild):
+    facts = rebuilding() if is_rebuild else given_up()
+    steps = reset.plan_without_disks(
+        facts, facts.machine, reset.loss_without_disks(facts.machine, facts.cached)
+    )
+    assert steps[0].loss
+    assert [step.arguments[0].disks for step in steps if step.name == "erase"] == [()]
+
+
+def test_learner_that_survives_the_forced_start_is_removed(monkeypatch):
+    own, calls = remote(3).cluster.servers[0], []
+    members = [Fake(id=1, name=own.member, is_learner=False), Fake(id=2, name="", is_learner=True)]
+    monkeypatch.setattr(etcd_repair, "_start", lambda *_: None)
+    monkeypatch.setitem(etcd_repair.state.STORES, "etcd", Fake(glob=lambda _: ["snapshot"]))
+    monkeypatch.setattr(etcd_repair.etcd, "list_members", lambda _: members)
+    monkeypatch.setattr(etcd_repair.etcd, "call", lambda *given: calls.append(given[1:3]))
+    etcd_repair._force_alone(own)
+    assert [(method, one.id) for method, one in calls] == [("Cluster/MemberRemove", 2)]
 
 
 def rebuilding():
@@ -164,6 +226,28 @@ def test_end_of_a_rebuild_starts_the_gateways_everywhere():
     assert {layout.FS, *layout.GATEWAYS} <= set(second.applied.units)
 
 
+def forgotten(cluster="ours", *, is_finished=False, rebuild=True):
+    facts = rebuilding()
+    place = replace(facts.places["/mnt/d1"], mount_point="/mnt/d2", cluster=cluster)
+    record = replace(facts.cached, rebuilding="") if is_finished else facts.cached
+    facts = replace(
+        facts, cached=record, remote=Remote(record), places={**facts.places, "/mnt/d2": place}
+    )
+    return plan(Request(disks=("/mnt/d1", "/mnt/d2"), rebuild=rebuild), facts)
+
+
+@pytest.mark.parametrize("is_finished", [False, True])
+def test_forgotten_disk_is_started(is_finished):
+    arguments = [step.arguments for step in forgotten(is_finished=is_finished)]
+    assert ("copygate-chunkserver@disk2.service",) in arguments
+
+
+def test_forgotten_machine_joins_after_the_rebuild():
+    cluster = remote(3)
+    facts = used(joined(4, replace(cluster, disks={**cluster.disks, "": 4})), 4)
+    assert "start" in actions(replace(REBUILD, join=True), facts)
+
+
 def test_new_etcd_needs_a_confirmation_and_is_not_made_twice():
     assert rebuild.plan(alone(), rebuild.Found())[0].loss
     assert rebuild.plan(member(remote(3)), rebuild.Found()) == []
@@ -180,6 +264,13 @@ REFUSALS = {
     "another cluster, theirs": lambda: plan(REPLACE, used(DOWN, cluster="theirs")),
     "disk of node2": lambda: plan(REPLACE, used(DOWN, 2)),
     "given up": lambda: plan(REPLACE, retired()),
+    "continued alone": lambda: plan(REPLACE, used(DOWN, gave_up=("u2", "u3"))),
+    "link for 10.0.0.3 is down": lambda: survivor.plan(alone(), replace(FOUND, has_link=False)),
+    "given this server up": lambda: plan(FIRST, given_up()),
+    "has given this server": lambda: survivor.plan(given_up(), FOUND),
+    "d2/copygate belongs": lambda: forgotten("theirs"),
+    "d2/copygate has no": lambda: forgotten("", rebuild=False),
+    "d2/copygate is not empty": lambda: forgotten(is_finished=True, rebuild=False),
     "not empty": lambda: plan(JOIN, used(blank())),
     "lost its member": lambda: plan(Request(), replace(alone(), lacks_etcd_member=True)),
     "node1 is running": lambda: survivor.plan(alone(), replace(FOUND, running=("node1",))),

@@ -82,6 +82,13 @@ def test_reset_is_refused_if_it_could_lose_data(word):
         resetting(*RESET_REFUSALS[word])
 
 
+def test_refused_reset_advises_a_replacement_only_beside_other_servers():
+    for facts, count in ((ALONE, 1), (THIRD, 3)):
+        with pytest.raises(BusyError) as raised:
+            resetting(facts, (DATA,), status(count), ("volumes (1)",))
+        assert ("--replace" in raised.value.hint) == (count == 3)
+
+
 def test_second_machine_leaves_a_cluster_with_volumes_before_it_erases_anything():
     facts = replace(SECOND, files={**SECOND.files, layout.ETCD_PEM: "pem"})
     steps = resetting(facts, (), status(2), ("volumes (1)",))

@@ -62,6 +62,16 @@ def test_degraded_is_told_from_unavailable_and_since_when(capsys: Any) -> None:
     assert any("copyset force --all" in step for step in two.next)
 
 
+def test_refused_disk_is_not_emptied_while_it_may_be_the_only_copy() -> None:
+    refused, gone = (
+        {"online": False, "refused": "it is older"},
+        {"leaderless": 8, "without_majority": 8},
+    )
+    assert "rejoin" not in " ".join(described(refused, {"online": False}, counted=gone).next)
+    sole = refused | {"refused": "run: copygate rejoin /srv --keep-data"}
+    assert described(sole, counted=gone).next[0].endswith("--keep-data")
+
+
 def test_each_trouble_has_its_step() -> None:
     refused = {"online": False, "refused": "it is older", "data_directory": "/srv/my disk"}
     broken = {"disk_error": "Input/output error"}
