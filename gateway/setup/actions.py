@@ -42,7 +42,8 @@ from gateway.rpc.endpoint import parse_endpoint
 from gateway.rpc.sockets import accepts
 from gateway.security import identity
 from gateway.security.directory import SERVICE_USER
-from gateway.setup import addresses, adoption, etcd, layout, state, systemd
+from gateway.setup import addresses, adoption, layout, state, systemd
+from gateway.setup.etcd import client as etcd
 from gateway.setup.model import SERVERS, Cluster, Machine, Secrets, Server, Tables
 from gateway.setup.settings import with_settings
 

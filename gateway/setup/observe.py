@@ -40,16 +40,11 @@ from gateway.iscsi.export_records import list_exports
 from gateway.rpc import resolve
 from gateway.rpc.endpoint import parse_endpoint
 from gateway.security.identity import PEM_FILE
-from gateway.setup import (
-    addresses,
-    etcd,
-    etcd_repair,
-    etcd_version,
-    layout,
-    rebuild_actions,
-    state,
-    systemd,
-)
+from gateway.setup import addresses, layout, state, systemd
+from gateway.setup.etcd import client as etcd
+from gateway.setup.etcd import repair as etcd_repair
+from gateway.setup.etcd import version as etcd_version
+from gateway.setup.from_disks import actions as from_disks_actions
 from gateway.setup.model import (
     FS_PORT,
     MDS_PORT,
@@ -114,7 +109,7 @@ def observe(request: Request, *, asks_cluster: bool = True) -> Facts:
         lacks_etcd_member=bool(
             may_repair and server and cached and etcd_repair.lacks_member(server, cached)
         ),
-        backups={p: rebuild_actions.cluster_of(Path(p)) for p in request.backups if not machine},
+        backups={p: from_disks_actions.cluster_of(Path(p)) for p in request.backups if not machine},
         now_s=int(time.time()),
         etcd_certificate_is_due=etcd.is_due(
             files.get(layout.ETCD_PEM), position, datetime.now(UTC), sources

@@ -10,9 +10,11 @@ from dataclasses import replace
 from itertools import count
 
 from gateway.errors import AccessError, InvalidArgumentError, UnavailableError
-from gateway.setup import checks, etcd_repair, kept_disks, layout, rebuild_actions
+from gateway.setup import checks, kept_disks, layout
 from gateway.setup.actions import Actions
 from gateway.setup.draft import Draft, unreachable
+from gateway.setup.etcd import repair as etcd_repair
+from gateway.setup.from_disks import actions as from_disks_actions
 from gateway.setup.model import (
     DATA,
     SERVERS,
@@ -212,7 +214,7 @@ class _Planner(Draft):
             self.add(text, Actions.adopt)
         if machine.backups and layout.MDS not in facts.applied.units and not machine.is_done:
             text = f"restore {' and '.join(machine.backups)}"
-            self.add(text, rebuild_actions.restore, machine.backups, machine.name)
+            self.add(text, from_disks_actions.restore, machine.backups, machine.name)
         self.start(layout.MDS)
         if machine.is_founder and not machine.is_done and not self.stored:
             text = f"secure the cluster, and make root the administrator admin@{machine.name}"
@@ -247,7 +249,7 @@ class _Planner(Draft):
     def _launch(self, *units: str) -> None:
         for unit in units:
             if unit not in self.facts.applied.units:
-                self.add(f"enable and start {unit}", rebuild_actions.launch, unit)
+                self.add(f"enable and start {unit}", from_disks_actions.launch, unit)
 
     def _start_disks(self) -> None:
         machine, cluster = self.machine, self.cluster

@@ -29,18 +29,7 @@ from gateway.errors import (
 )
 from gateway.health import health
 from gateway.health.status import Status
-from gateway.setup import (
-    former,
-    readdress,
-    rekey,
-    rekey_actions,
-    reset,
-    restart,
-    restart_actions,
-    state,
-    summary,
-    web_page,
-)
+from gateway.setup import state, summary, web_page
 from gateway.setup.actions import (
     FOLLOW_S,
     JOIN_HINT,
@@ -51,7 +40,14 @@ from gateway.setup.actions import (
 )
 from gateway.setup.model import SERVERS, Machine, Request
 from gateway.setup.observe import observe
+from gateway.setup.old_servers import plan as old_servers
 from gateway.setup.plan import plan
+from gateway.setup.replace_secrets import actions as replace_secrets_actions
+from gateway.setup.replace_secrets import plan as replace_secrets
+from gateway.setup.reset import plan as reset
+from gateway.setup.restart import actions as restart_actions
+from gateway.setup.restart import plan as restart
+from gateway.setup.set_address import plan as set_address
 from gateway.setup.step import Step
 from gateway.setup.web_page import WebPage
 
@@ -103,9 +99,9 @@ def set_up(
         request = replace(request, token=checked_token(read_token()))
     planner, settle_s = _planner(request), SETTLE_S
     if before.machine and before.machine.given_up_by and request == Request():
-        planner, settle_s = former.return_steps, DISCOVERY_S
-    if request.address and readdress.is_wanted(request, before.machine):
-        planner = partial(readdress.steps, request.address)
+        planner, settle_s = old_servers.return_steps, DISCOVERY_S
+    if request.address and set_address.is_wanted(request, before.machine):
+        planner = partial(set_address.steps, request.address)
     try:
         outcome = carry_out(
             planner,
@@ -144,14 +140,14 @@ def replace_secrets(
     confirm: Callable[[str], None] = _refuse,
 ) -> Outcome:
     """Without `read_token`, this is the first machine. Others may be waiting, so it does not."""
-    planner: Planner = rekey.steps_first
+    planner: Planner = replace_secrets.steps_first
     if read_token is not None:
-        planner = partial(rekey.steps_further, cache(lambda: checked_token(read_token())))
+        planner = partial(replace_secrets.steps_further, cache(lambda: checked_token(read_token())))
     outcome = carry_out(
         planner, dry_run=dry_run, notice=notice, progress=progress, confirm=confirm, settle_s=0
     )
     if read_token is None and not dry_run and (machine := state.load().machine):
-        return replace(outcome, token=rekey_actions.token_for_others(machine))
+        return replace(outcome, token=replace_secrets_actions.token_for_others(machine))
     return outcome
 
 
@@ -294,9 +290,9 @@ def follow() -> None:
             machine = local.machine
             is_done = machine is not None and machine.is_done and not machine.given_up_by
             revision = _revision(local) if is_done else None
-            if is_done and (revision is None or revision != followed) and former.steps():
+            if is_done and (revision is None or revision != followed) and old_servers.steps():
                 with _locked():
-                    _converge(former.steps, Actions(log.info), _refuse)
+                    _converge(old_servers.steps, Actions(log.info), _refuse)
                 continue
             if is_done and (time.monotonic() >= due_s or revision not in (None, followed)):
                 followed = revision

@@ -17,8 +17,8 @@ from gateway.mds.store.view import ViewTransaction
 from gateway.mds.volumes import losses
 from gateway.rpc.endpoint import Endpoint
 from gateway.rpc.sockets import accepts
-from gateway.setup import etcd
 from gateway.setup.duty import PROBE_S
+from gateway.setup.etcd import client as etcd
 from gateway.setup.model import DATA, DISK_PORT, ETCD_PORT, MDS_PORT, Server
 
 

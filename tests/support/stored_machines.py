@@ -28,7 +28,7 @@ tar --sparse -cf /shared/$(cat /etc/hostname).tar *
 _LONG_LIFETIMES = """
 import datetime
 from gateway.mds.security import authority
-from gateway.setup import etcd
+from gateway.setup.etcd import client as etcd
 authority.LIFETIME_S = authority.LIFETIME_MAX_S
 etcd.LIFETIME = datetime.timedelta(seconds=authority.LIFETIME_MAX_S)
 """

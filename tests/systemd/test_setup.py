@@ -382,7 +382,8 @@ def test_etcd_certificate_is_renewed(network):
         aged = """
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from gateway.setup import etcd, layout, state
+from gateway.setup import layout, state
+from gateway.setup.etcd import client as etcd
 cluster, then = state.load().cluster, datetime.now(UTC) - timedelta(days=400)
 Path(layout.ETCD_PEM).write_text(etcd.issue(cluster.servers[0], cluster.secrets, then))
 """

@@ -18,7 +18,7 @@ from support.machines import HOST, boot, disk_options
 from support.tools import ROOT
 from support.waiting import LIMIT_S, wait_until
 
-from gateway.setup import etcd
+from gateway.setup.etcd import client as etcd
 from gateway.setup.model import Server
 
 pytestmark = pytest.mark.timeout(45 * LIMIT_S)

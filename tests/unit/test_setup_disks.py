@@ -10,8 +10,8 @@ from support.surveys import survey
 from gateway.api import copysets
 from gateway.errors import BusyError, ConfigError, ExistsError, NotFoundError
 from gateway.health.status import Device
-from gateway.setup import disk_change
-from gateway.setup.disk_actions import DiskFacts
+from gateway.setup.disk import plan as disk_plan
+from gateway.setup.disk.actions import DiskFacts
 from gateway.setup.model import Applied, Disk, Machine, Request
 
 PATH, OLD, NEW = "/mnt/d1", 11, 60
@@ -43,13 +43,13 @@ def started(**old_changes):
 
 
 def replacement(found, path=PATH):
-    steps = disk_change.plan_replacement(path, Request(), found)
+    steps = disk_plan.plan_replacement(path, Request(), found)
     assert all(step.arguments == (OLD,) for step in steps if step.name in ("retire", "forget"))
     return [step.name for step in steps]
 
 
 def removal(found):
-    return [step.name for step in disk_change.plan_removal(PATH, found)]
+    return [step.name for step in disk_plan.plan_removal(PATH, found)]
 
 
 @pytest.mark.parametrize("down", [[OLD], []], ids=["dead", "still running"])

@@ -8,7 +8,7 @@ import pytest
 from support.setup_facts import JOIN, finish, joined, remote
 
 from gateway.errors import ConfigError
-from gateway.setup import etcd
+from gateway.setup.etcd import client as etcd
 from gateway.setup.model import Server
 from gateway.setup.plan import plan
 

@@ -5,7 +5,8 @@ import contextlib
 from types import SimpleNamespace
 
 from gateway.errors import BusyError
-from gateway.setup import actions, survivor_actions
+from gateway.setup import actions
+from gateway.setup.last_server import actions as last_server_actions
 
 
 def test_copyset_that_recovers_after_the_listing_causes_no_error(monkeypatch):
@@ -30,9 +31,9 @@ def test_copyset_that_recovers_after_the_listing_causes_no_error(monkeypatch):
             members[name] = (1,)
 
     copysets = SimpleNamespace(list=listing, force=force)
-    monkeypatch.setattr(survivor_actions, "Copysets", lambda _: copysets)
-    monkeypatch.setattr(survivor_actions, "await_mds", lambda _: None)
+    monkeypatch.setattr(last_server_actions, "Copysets", lambda _: copysets)
+    monkeypatch.setattr(last_server_actions, "await_mds", lambda _: None)
     monkeypatch.setattr(actions, "session", lambda *_: contextlib.nullcontext())
     monkeypatch.setattr("gateway.cancellation.sleep", lambda _: None)
-    survivor_actions.force(None, members, lost=(2, 3))
+    last_server_actions.force(None, members, lost=(2, 3))
     assert forced == [["1-1", "1-2"], ["1-2"]]

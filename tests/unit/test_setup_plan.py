@@ -23,7 +23,8 @@ from support.setup_facts import (
 )
 
 from gateway.errors import ConfigError, CopygateError
-from gateway.setup import etcd, layout, run, summary
+from gateway.setup import layout, run, summary
+from gateway.setup.etcd import client as etcd
 from gateway.setup.model import Remote, Request, Secrets, Server
 from gateway.setup.plan import plan
 from gateway.setup.settings import with_settings

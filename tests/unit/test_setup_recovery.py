@@ -19,15 +19,20 @@ from support.setup_facts import (
 )
 
 from gateway.errors import CopygateError
-from gateway.setup import etcd_repair, former, layout, rebuild, reset, summary, survivor
+from gateway.setup import layout, summary
+from gateway.setup.etcd import repair as etcd_repair
+from gateway.setup.from_disks import plan as from_disks
+from gateway.setup.last_server import plan as last_server
 from gateway.setup.model import Remote, Request
+from gateway.setup.old_servers import plan as old_servers
 from gateway.setup.plan import plan
+from gateway.setup.reset import plan as reset
 from gateway.setup.survey import Damage
 
 REPLACE = replace(JOIN, replace="node1")
 REBUILD = replace(FIRST, rebuild=True)
 DAMAGE = Damage((1, 2), ("1-1",), ("/vol1",), ("/scratch",))
-FOUND = survivor.Found(DAMAGE)
+FOUND = last_server.Found(DAMAGE)
 STOP = ["stop", "save_machine"]
 
 
@@ -77,7 +82,7 @@ def give_up(facts, stop_after=None):
     """Runs --only-server as run.py does. Returns the facts, and the steps that were made."""
     made, answer = [], Remote(facts.cached)
     while True:
-        for step in survivor.plan(facts, replace(FOUND, is_alone=facts.remote is not None)):
+        for step in last_server.plan(facts, replace(FOUND, is_alone=facts.remote is not None)):
             made.append(step)
             facts = replace(facts, remote=answer) if step.name == "restart_alone" else facts
             facts = after(facts, step)
@@ -90,7 +95,7 @@ def give_up(facts, stop_after=None):
 
 
 def test_survivor_names_the_volumes_before_its_first_step():
-    steps = survivor.plan(alone(), FOUND)
+    steps = last_server.plan(alone(), FOUND)
     assert all(
         word in steps[0].loss for word in ("node1", "node2", "/vol1", "/scratch", "unreachable")
     )
@@ -106,32 +111,32 @@ def test_survivor_forgets_the_old_servers_before_they_can_answer_it():
 def test_survivor_resumes_after_each_step():
     whole, made = give_up(alone())
     assert [one.name for one in whole.remote.cluster.servers] == ["node3"]
-    assert survivor.plan(whole, FOUND) == plan(Request(), whole) == []
+    assert last_server.plan(whole, FOUND) == plan(Request(), whole) == []
     for count in range(1, len(made)):
         assert give_up(give_up(alone(), count)[0])[0] == whole
 
 
 def test_survivor_gives_way_if_a_server_returns_before_etcd_has_changed():
     marked, _ = give_up(alone(), 1)
-    [step] = survivor.plan(marked, replace(FOUND, running=("node1",)))
+    [step] = last_server.plan(marked, replace(FOUND, running=("node1",)))
     assert after(marked, step).machine == alone().machine
 
 
 def test_survivor_that_keeps_the_disks_changes_no_copyset():
-    steps = survivor.plan(alone(), FOUND, survivor.KEEPING)
+    steps = last_server.plan(alone(), FOUND, last_server.KEEPING)
     assert "unreachable" in steps[0].loss
     assert "restart_alone" in names(steps)
     assert not {"force", "retire"} & set(names(steps))
 
 
-@pytest.mark.parametrize("option", [survivor.OPTION, survivor.KEEPING])
+@pytest.mark.parametrize("option", [last_server.OPTION, last_server.KEEPING])
 def test_disks_of_a_former_server_return_only_if_they_were_kept(option):
-    steps = survivor.plan(alone(), FOUND, option)
+    steps = last_server.plan(alone(), FOUND, option)
     [record] = (step.arguments[0] for step in steps if step.name == "store")
     cluster = replace(remote(3, down=[1, 2]), cluster=record, machines={"node3"})
     advice = " ".join(summary.describe(record, cluster.status))
-    assert ("--replace node1 --disk /mnt/d1" in advice) == (option == survivor.KEEPING)
-    if option == survivor.KEEPING:
+    assert ("--replace node1 --disk /mnt/d1" in advice) == (option == last_server.KEEPING)
+    if option == last_server.KEEPING:
         assert "start" in actions(REPLACE, used(joined(1, cluster)))
     else:
         with pytest.raises(CopygateError, match="no machine node1"):
@@ -150,20 +155,21 @@ def test_old_server_withdraws_only_for_a_later_record():
     earlier = replace(without, former=(), revision=1)
     later = replace(earlier, revision=old.cached.revision + 1)
     for record, expected in ((old.cached, []), (earlier, []), (without, STOP)):
-        assert names(former.plan(old.machine, old.applied, old.cached, [record])) == expected
-    assert former.plan(old.machine, old.applied, old.cached, [old.cached, later])
+        assert names(old_servers.plan(old.machine, old.applied, old.cached, [record])) == expected
+    assert old_servers.plan(old.machine, old.applied, old.cached, [old.cached, later])
 
 
 def given_up():
     old = member(remote(3))
     return after(
-        old, former.plan(old.machine, old.applied, old.cached, [old.cached.without("node3")])[-1]
+        old,
+        old_servers.plan(old.machine, old.applied, old.cached, [old.cached.without("node3")])[-1],
     )
 
 
 def test_given_up_server_returns_with_all_services_after_a_confirmation():
     facts = given_up()
-    *starts, last = former.plan_return(facts.machine, facts.applied)
+    *starts, last = old_servers.plan_return(facts.machine, facts.applied)
     assert "node1 and node2" in starts[0].loss
     assert {layout.FOLLOWER, *(step.arguments[0] for step in starts)} == set(facts.applied.units)
     assert after(facts, last) == member(remote(3))
@@ -217,9 +223,11 @@ def test_end_of_a_rebuild_starts_the_gateways_everywhere():
     first = rebuilding()
     second = finish(replace(REBUILD, join=True), used(joining(joined(2, remote(1))), 2))
     empty = Fake(cluster="new", not_fit=None, replicas=1)
-    assert names(rebuild.plan(first, rebuild.Found(empty))) == ["recover"]
+    assert names(from_disks.plan(first, from_disks.Found(empty))) == ["recover"]
     first = replace(first, remote=Remote(second.cached))
-    [step] = rebuild.plan(first, rebuild.Found(Fake(cluster="ours", not_fit=None, replicas=3)))
+    [step] = from_disks.plan(
+        first, from_disks.Found(Fake(cluster="ours", not_fit=None, replicas=3))
+    )
     record = after(first, step).cached
     assert record.revision > 1000
     second = finish(Request(), replace(second, remote=Remote(record)))
@@ -249,8 +257,8 @@ def test_forgotten_machine_joins_after_the_rebuild():
 
 
 def test_new_etcd_needs_a_confirmation_and_is_not_made_twice():
-    assert rebuild.plan(alone(), rebuild.Found())[0].loss
-    assert rebuild.plan(member(remote(3)), rebuild.Found()) == []
+    assert from_disks.plan(alone(), from_disks.Found())[0].loss
+    assert from_disks.plan(member(remote(3)), from_disks.Found()) == []
 
 
 def retired():
@@ -265,25 +273,27 @@ REFUSALS = {
     "disk of node2": lambda: plan(REPLACE, used(DOWN, 2)),
     "given up": lambda: plan(REPLACE, retired()),
     "continued alone": lambda: plan(REPLACE, used(DOWN, gave_up=("u2", "u3"))),
-    "link for 10.0.0.3 is down": lambda: survivor.plan(alone(), replace(FOUND, has_link=False)),
+    "link for 10.0.0.3 is down": lambda: last_server.plan(alone(), replace(FOUND, has_link=False)),
     "given this server up": lambda: plan(FIRST, given_up()),
-    "has given this server": lambda: survivor.plan(given_up(), FOUND),
+    "has given this server": lambda: last_server.plan(given_up(), FOUND),
     "d2/copygate belongs": lambda: forgotten("theirs"),
     "d2/copygate has no": lambda: forgotten("", rebuild=False),
     "d2/copygate is not empty": lambda: forgotten(is_finished=True, rebuild=False),
     "not empty": lambda: plan(JOIN, used(blank())),
     "lost its member": lambda: plan(Request(), replace(alone(), lacks_etcd_member=True)),
-    "node1 is running": lambda: survivor.plan(alone(), replace(FOUND, running=("node1",))),
-    "continue without node1": lambda: survivor.plan(finish(JOIN, joined(2, remote(1))), FOUND),
-    "first three": lambda: survivor.plan(finish(JOIN, joined(4, remote(3))), FOUND),
+    "node1 is running": lambda: last_server.plan(alone(), replace(FOUND, running=("node1",))),
+    "continue without node1": lambda: last_server.plan(finish(JOIN, joined(2, remote(1))), FOUND),
+    "first three": lambda: last_server.plan(finish(JOIN, joined(4, remote(3))), FOUND),
     "no chunkserver's data": lambda: plan(REBUILD, blank()),
     "/mds belongs": lambda: plan(REBUILD, used(blank(backups={"/mds": "theirs"}))),
     "at most one": lambda: plan(REBUILD, used(blank(backups={"/a": "", "/b": ""}))),
     "is being rebuilt": lambda: plan(JOIN, joining(joined(2, remote(1)))),
     "not being rebuilt": lambda: plan(replace(REBUILD, join=True), used(joined(2, remote(1)))),
     "already node3": lambda: plan(REBUILD, member(remote(3))),
-    "still has its quorum": lambda: rebuild.plan(alone(), rebuild.Found(with_quorum=("node1",))),
-    "newer metadata": lambda: rebuild.plan(alone(), rebuild.Found(silent=("node1",))),
+    "still has its quorum": lambda: from_disks.plan(
+        alone(), from_disks.Found(with_quorum=("node1",))
+    ),
+    "newer metadata": lambda: from_disks.plan(alone(), from_disks.Found(silent=("node1",))),
 }
 
 

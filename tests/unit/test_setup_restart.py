@@ -8,9 +8,11 @@ import pytest
 from support.surveys import floating, gateway, survey
 
 from gateway.errors import ConfigError, UnavailableError
-from gateway.setup import layout, restart, restart_actions
+from gateway.setup import layout
 from gateway.setup.model import Disk, Machine
-from gateway.setup.restart_actions import RestartFacts
+from gateway.setup.restart import actions as restart_actions
+from gateway.setup.restart import plan as restart
+from gateway.setup.restart.actions import RestartFacts
 
 DISKS = tuple(Disk(number, f"/mnt/d{number}/copygate") for number in (1, 2, 10))
 NODE1 = Machine("node1", "10.0.0.1", "u1", DISKS, is_done=True)

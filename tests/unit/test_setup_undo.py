@@ -7,11 +7,14 @@ import pytest
 from support.setup_facts import FIRST, JOIN, LIVES, after, blank, finish, member, remote
 
 from gateway.errors import BusyError, CopygateError
-from gateway.setup import layout, readdress, rekey, reset
+from gateway.setup import layout
 from gateway.setup.model import Request, Secrets
 from gateway.setup.plan import plan
-from gateway.setup.readdress_actions import Move
-from gateway.setup.reset_actions import Contents
+from gateway.setup.replace_secrets import plan as replace_secrets
+from gateway.setup.reset import plan as reset
+from gateway.setup.reset.actions import Contents
+from gateway.setup.set_address import plan as set_address
+from gateway.setup.set_address.actions import Move
 
 DATA, NEW = "/mnt/d1/copygate", "10.0.0.99"
 KEYS = Secrets("new certificate", "new key")
@@ -125,7 +128,7 @@ def test_interrupted_reset_is_abandoned_if_the_cluster_has_got_data_since():
 
 
 def moving(facts, found, address=NEW, **changes):
-    return readdress.plan(facts, facts.machine, Move(address, status=found, **changes))
+    return set_address.plan(facts, facts.machine, Move(address, status=found, **changes))
 
 
 def moved(facts, found):
@@ -181,18 +184,20 @@ def test_unsafe_move_is_refused(word):
 
 def test_only_the_option_alone_moves_a_machine():
     requests = Request(address=NEW), replace(JOIN, address=NEW), Request(address="10.0.0.3")
-    assert [readdress.is_wanted(one, THIRD.machine) for one in requests] == [True, False, False]
+    assert [set_address.is_wanted(one, THIRD.machine) for one in requests] == [True, False, False]
 
 
 def test_new_key_of_etcd_is_stored_only_after_both_authorities_are_replaced():
     facts, done = THIRD, []
-    steps = rekey.plan_first(facts, facts.machine, status(3), KEYS)
+    steps = replace_secrets.plan_first(facts, facts.machine, status(3), KEYS)
     assert steps[0].loss
     for step in steps[:-1]:
         facts, done = after(facts, step), [*done, step.name]
         with pytest.raises(BusyError):  # the follower would store its newer copy
             plan(Request(), facts)
-        rest = names(rekey.plan_first(replace(facts, remote=None), facts.machine, None, KEYS))
+        rest = names(
+            replace_secrets.plan_first(replace(facts, remote=None), facts.machine, None, KEYS)
+        )
         assert "store" not in rest
         assert rest.index("certify") < rest.index("replace_authority") < rest.index("overwrite")
         assert "isolate" in rest[: rest.index("certify")] or "isolate" in done
@@ -213,15 +218,15 @@ def test_new_key_of_etcd_is_stored_only_after_both_authorities_are_replaced():
 )
 def test_unsafe_replacement_of_secrets_is_refused(word, facts):
     with pytest.raises(CopygateError, match=word):
-        rekey.plan_first(facts, facts.machine, status(3), KEYS)
+        replace_secrets.plan_first(facts, facts.machine, status(3), KEYS)
 
 
 @pytest.mark.parametrize("facts", [THIRD, FOURTH])
 def test_only_a_server_takes_the_new_key_and_returns_to_etcd(facts):
     record = replace(facts.remote.cluster, revision=99, secrets=KEYS)
-    facts = changed(facts, pending=rekey.FURTHER)
+    facts = changed(facts, pending=replace_secrets.FURTHER)
     facts = replace(facts, remote=replace(facts.remote, cluster=record), identities={"token"})
-    steps = rekey.plan_further(facts, facts.machine)
+    steps = replace_secrets.plan_further(facts, facts.machine)
     for step in steps:
         facts = after(facts, step)
     is_server = facts.machine.name == "node3"
@@ -233,4 +238,4 @@ def test_replaced_server_does_not_return_with_the_new_secrets():
     record = THIRD.cached.without("node3")
     facts = replace(THIRD, remote=replace(THIRD.remote, cluster=record))
     with pytest.raises(CopygateError, match="has been replaced"):
-        rekey.plan_further(facts, facts.machine)
+        replace_secrets.plan_further(facts, facts.machine)

@@ -12,7 +12,7 @@ from gateway.api.copysets import Copysets
 from gateway.base.session import Session
 from gateway.errors import AccessError
 from gateway.mds import metrics
-from gateway.setup import turn
+from gateway.setup.restart import turn
 
 
 def session(stack, name, *roles):

@@ -15,18 +15,12 @@ from gateway.mds.store import Space, backup, seal
 from gateway.mds.store.leadership import Keys
 from gateway.proto import etcd_pb2 as et
 from gateway.proto import security_pb2 as sec
-from gateway.setup import (
-    addresses,
-    adoption,
-    etcd,
-    layout,
-    rebuild_actions,
-    reset_actions,
-    state,
-    survey,
-)
+from gateway.setup import addresses, adoption, layout, state, survey
 from gateway.setup.actions import Actions
+from gateway.setup.etcd import client as etcd
+from gateway.setup.from_disks import actions as from_disks_actions
 from gateway.setup.model import Applied, Cluster, Machine
+from gateway.setup.reset import actions as reset_actions
 from gateway.setup.step import Step
 
 
@@ -95,7 +89,7 @@ def plan_return(machine: Machine, applied: Applied) -> list[Step]:
         "each server that was given up, then replace the rest as `copygate status` advises, "
         "reinstalled and with empty disks."
     )
-    starts = (Step(f"enable and start {u}", rebuild_actions.launch, u) for u in _units(applied))
+    starts = (Step(f"enable and start {u}", from_disks_actions.launch, u) for u in _units(applied))
     back = replace(machine, given_up_by=())
     first, *rest = *starts, Step("record that this server is back", Actions.save_machine, back)
     return [first.confirmed(loss), *rest]

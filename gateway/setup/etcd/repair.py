@@ -18,8 +18,9 @@ from gateway.mds.store.leadership import Keys
 from gateway.mds.store.origin import Conflict
 from gateway.proto import etcd_pb2 as et
 from gateway.rpc.etcd import EtcdClient
-from gateway.setup import adoption, etcd, layout, state, systemd
+from gateway.setup import adoption, layout, state, systemd
 from gateway.setup.actions import ETCD_BOOTSTRAP, Actions, patiently
+from gateway.setup.etcd import client as etcd
 from gateway.setup.model import DATA, SERVERS, Cluster, Server
 
 COPIES = {"mds": state.STORES["copy"], "fs": DATA / "fs" / file_service.COPY}

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from gateway.errors import NotFoundError, UnavailableError
 from gateway.proto import etcd_pb2 as et
-from gateway.setup import etcd
+from gateway.setup.etcd import client as etcd
 from gateway.setup.model import Cluster, Server
 
 

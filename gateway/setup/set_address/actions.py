@@ -11,8 +11,10 @@ from gateway.errors import UnavailableError
 from gateway.health import health
 from gateway.health.status import Status
 from gateway.security.identity import PEM_FILE
-from gateway.setup import addresses, etcd, etcd_members, observe, state
+from gateway.setup import addresses, observe, state
 from gateway.setup.actions import Actions, as_admin, patiently, session
+from gateway.setup.etcd import client as etcd
+from gateway.setup.etcd import members as etcd_members
 from gateway.setup.model import Cluster, Machine, Server
 
 

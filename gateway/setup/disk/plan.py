@@ -13,19 +13,20 @@ from dataclasses import replace
 from gateway.errors import BusyError, ExistsError, InvalidArgumentError, NotFoundError
 from gateway.health.status import Chunkserver
 from gateway.rpc.endpoint import written
-from gateway.setup import checks, disk_actions
-from gateway.setup.disk_actions import DiskFacts
+from gateway.setup import checks
+from gateway.setup.disk import actions
+from gateway.setup.disk.actions import DiskFacts
 from gateway.setup.model import Disk, Request
 from gateway.setup.step import Step
 
 
 def replacement_steps(path: str, request: Request) -> list[Step]:
     path = os.path.realpath(path)  # which tolerates a dead disk
-    return plan_replacement(path, request, disk_actions.observe(path))
+    return plan_replacement(path, request, actions.observe(path))
 
 
 def removal_steps(path: str) -> list[Step]:
-    return plan_removal(os.path.realpath(path), disk_actions.observe(None))
+    return plan_removal(os.path.realpath(path), actions.observe(None))
 
 
 def plan_replacement(path: str, request: Request, facts: DiskFacts) -> list[Step]:
@@ -55,9 +56,9 @@ def plan_replacement(path: str, request: Request, facts: DiskFacts) -> list[Step
     steps = []
     if new is None or not new.online:
         text = f"start {disk.unit} on the new disk"
-        steps.append(Step(text, disk_actions.start_anew, disk, [one.id for one in servers]))
+        steps.append(Step(text, actions.start_anew, disk, [one.id for one in servers]))
     steps += _empty(old)
-    steps.append(Step(f"record the new disk at {path}", disk_actions.record_replacement, disk))
+    steps.append(Step(f"record the new disk at {path}", actions.record_replacement, disk))
     return [*steps, *_forget(old)]
 
 
@@ -70,9 +71,9 @@ def plan_removal(path: str, facts: DiskFacts) -> list[Step]:
     text = f"release {path}{labels}; erase it, because it has volume data and iSCSI secrets"
     return [
         *_empty(servers),
-        Step(f"stop and disable {disk.unit}", disk_actions.disable, disk),
+        Step(f"stop and disable {disk.unit}", actions.disable, disk),
         *_forget(servers),
-        Step(text, disk_actions.release, disk),
+        Step(text, actions.release, disk),
     ]
 
 
@@ -110,16 +111,14 @@ def _named(server: Chunkserver) -> str:
 def _empty(servers: Sequence[Chunkserver]) -> Iterator[Step]:
     for one in servers:
         if one.needed:
-            yield Step(
-                f"put the replicas of {_named(one)} on other disks", disk_actions.retire, one.id
-            )
+            yield Step(f"put the replicas of {_named(one)} on other disks", actions.retire, one.id)
     if ids := [one.id for one in servers if one.needed]:
         text = "wait for the replicas; after an interruption, the cluster continues with them"
-        yield Step(text, disk_actions.drain, ids)
+        yield Step(text, actions.drain, ids)
 
 
 def _forget(servers: Iterable[Chunkserver]) -> list[Step]:
-    return [Step(f"forget chunkserver {one.id}", disk_actions.forget, one.id) for one in servers]
+    return [Step(f"forget chunkserver {one.id}", actions.forget, one.id) for one in servers]
 
 
 def _check_majority(

@@ -7,17 +7,18 @@ from dataclasses import replace
 
 from gateway.errors import BusyError, UnavailableError
 from gateway.health.status import Status
-from gateway.setup import checks, layout, reset_actions, state
+from gateway.setup import checks, layout, state
 from gateway.setup.actions import Actions
 from gateway.setup.draft import Draft
 from gateway.setup.model import SERVERS, Cluster, Facts, Machine, Request
 from gateway.setup.observe import observe, observe_despite_denial
-from gateway.setup.reset_actions import Contents
+from gateway.setup.reset import actions
+from gateway.setup.reset.actions import Contents
 from gateway.setup.step import Step
 
 OPTION = "--reset"
 _SAVE = "save what you need with `copygate export`, and delete it all, volumes with --permanent"
-ABANDON = Step("delete the user and the identity that the token gave", reset_actions.abandon_join)
+ABANDON = Step("delete the user and the identity that the token gave", actions.abandon_join)
 
 
 def steps() -> list[Step]:
@@ -29,7 +30,7 @@ def steps() -> list[Step]:
             observe(Request(repairs=False), asks_cluster=False), local.machine, loss
         )
     facts = observe_despite_denial()
-    return plan(facts, local.machine, reset_actions.observe_contents(local.machine))
+    return plan(facts, local.machine, actions.observe_contents(local.machine))
 
 
 def loss_without_disks(machine: Machine, cached: Cluster | None) -> str:
@@ -54,9 +55,9 @@ def plan_without_disks(facts: Facts, machine: Machine, loss: str) -> list[Step]:
     text = "delete the metadata and the identities, and keep the data disks"
     return [
         begin if machine.pending == OPTION else begin.confirmed(loss),
-        Step("stop and disable the services", reset_actions.stop, units),
-        Step(text, reset_actions.erase, replace(machine, disks=())),
-        Step("remove setup's settings and records", reset_actions.unconfigure, machine),
+        Step("stop and disable the services", actions.stop, units),
+        Step(text, actions.erase, replace(machine, disks=())),
+        Step("remove setup's settings and records", actions.unconfigure, machine),
     ]
 
 
@@ -82,7 +83,7 @@ def plan(facts: Facts, machine: Machine, contents: Contents) -> list[Step]:
             loss += f" Afterwards run `copygate setup --remove {machine.name}` on the first server."
     begin = Step("begin the reset", Actions.save_machine, replace(machine, pending=OPTION, stage=0))
     draft.steps.append(begin if machine.pending == OPTION else begin.confirmed(loss))
-    draft.add("stop and disable the services", reset_actions.stop, _units(facts, machine))
+    draft.add("stop and disable the services", actions.stop, _units(facts, machine))
     if not is_last:
         if own is not None and answers:
             draft.store(f"record that {machine.name} is gone", cluster.without(machine.name))
@@ -90,19 +91,19 @@ def plan(facts: Facts, machine: Machine, contents: Contents) -> list[Step]:
             draft.keep_copy()
         gone = next((one for one in draft.cluster.former if one.uid == machine.uid), None)
         if gone and {layout.ETCD_CA, layout.ETCD_PEM} <= facts.files.keys():
-            draft.add(f"remove {machine.name} from etcd", reset_actions.leave_etcd, gone, others)
-        draft.add(f"delete the users of {machine.name}", reset_actions.resign, waits=answers)
-    draft.add(f"stop and disable {layout.ETCD}", reset_actions.stop, (layout.ETCD,))
+            draft.add(f"remove {machine.name} from etcd", actions.leave_etcd, gone, others)
+        draft.add(f"delete the users of {machine.name}", actions.resign, waits=answers)
+    draft.add(f"stop and disable {layout.ETCD}", actions.stop, (layout.ETCD,))
     places = ", ".join(disk.data for disk in machine.disks)
-    draft.add(f"delete the metadata, the identities and {places}", reset_actions.erase, machine)
-    draft.add("remove setup's settings and records", reset_actions.unconfigure, machine)
+    draft.add(f"delete the metadata, the identities and {places}", actions.erase, machine)
+    draft.add("remove setup's settings and records", actions.unconfigure, machine)
     return draft.steps
 
 
 def _revert(draft: Draft) -> list[Step]:
     """The cluster got data after an interruption. The next plan is the refusal."""
     for unit in draft.facts.applied.units:
-        draft.add(f"enable and start {unit} again", reset_actions.resume, unit)
+        draft.add(f"enable and start {unit} again", actions.resume, unit)
     kept = replace(draft.machine, pending="")
     return [*draft.steps, Step(f"abandon {OPTION}", Actions.save_machine, kept).replanning()]
 

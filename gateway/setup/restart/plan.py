@@ -7,8 +7,9 @@ from fnmatch import fnmatch
 
 from gateway.errors import ConfigError
 from gateway.health.daemons import is_older
-from gateway.setup import layout, restart_actions
-from gateway.setup.restart_actions import RestartFacts, degraded, observe
+from gateway.setup import layout
+from gateway.setup.restart import actions
+from gateway.setup.restart.actions import RestartFacts, degraded, observe
 from gateway.setup.step import Step
 
 FIRST = (layout.ETCD, layout.MDS)
@@ -31,8 +32,8 @@ def steps(*, dry_run: bool = False) -> list[Step]:
 
 def deferred_steps() -> list[Step]:
     """What copygate-setup.service has to finish, once the other machines are ready for it."""
-    found = steps() if restart_actions.is_deferred() else []
-    return [] if any(step.action is restart_actions.defer for step in found) else found
+    found = steps() if actions.is_deferred() else []
+    return [] if any(step.action is actions.defer for step in found) else found
 
 
 def plan(facts: RestartFacts, *, dry_run: bool = False) -> list[Step]:
@@ -54,7 +55,7 @@ def plan(facts: RestartFacts, *, dry_run: bool = False) -> list[Step]:
 
     def restarts(*patterns: str) -> list[Step]:
         return [
-            Step(f"restart {unit}", restart_actions.restart, facts.machine, unit)
+            Step(f"restart {unit}", actions.restart, facts.machine, unit)
             for unit in outdated(*patterns)
         ]
 
@@ -69,12 +70,12 @@ def plan(facts: RestartFacts, *, dry_run: bool = False) -> list[Step]:
             f"leave {', '.join(outdated(*LATER, *RELOADED))} to {layout.FOLLOWER}, which restarts "
             f"them as soon as you have upgraded and restarted {', '.join(waiting)}"
         )
-        return [*first, Step(text, restart_actions.defer)]
+        return [*first, Step(text, actions.defer)]
     if units := outdated(*RELOADED):
-        later.append(Step(f"reload {', '.join(units)}", restart_actions.reload, *units))
+        later.append(Step(f"reload {', '.join(units)}", actions.reload, *units))
     if facts.is_deferred or outdated(layout.FOLLOWER):
         text = f"finish, and restart {layout.FOLLOWER}"
-        later.append(Step(text, restart_actions.finish))
+        later.append(Step(text, actions.finish))
     return [*first, *later]
 
 

@@ -7,12 +7,13 @@ from dataclasses import replace
 
 from gateway.errors import BusyError, ExistsError, NotFoundError
 from gateway.rpc.endpoint import parse_endpoint, written
-from gateway.setup import addresses, checks, layout, readdress_actions, services, state
+from gateway.setup import addresses, checks, layout, services, state
 from gateway.setup.actions import Actions
 from gateway.setup.draft import Draft, unreachable
 from gateway.setup.model import Facts, Machine, Request, Server
 from gateway.setup.observe import observe
-from gateway.setup.readdress_actions import Move
+from gateway.setup.set_address import actions
+from gateway.setup.set_address.actions import Move
 from gateway.setup.settings import with_variables
 from gateway.setup.step import Step
 
@@ -36,7 +37,7 @@ def steps(address: str) -> list[Step]:
     # A single server that has lost its address cannot answer, so it is not waited for.
     asks = not is_alone or addresses.is_usable(machine.address)
     facts = observe(Request(), asks_cluster=asks)
-    move = readdress_actions.observe_move(address, asks_cluster=asks)
+    move = actions.observe_move(address, asks_cluster=asks)
     return plan(facts, machine, move)
 
 
@@ -73,7 +74,7 @@ def plan(facts: Facts, machine: Machine, move: Move) -> list[Step]:
         _restart_server(draft, draft.server)
     draft.add("wait for a metadata server", services.await_leader)
     text = f"put {move.address} into this machine's certificate"
-    draft.add(text, readdress_actions.certify_machine, machine, move.address)
+    draft.add(text, actions.certify_machine, machine, move.address)
     draft.add("restart the chunkservers", services.restart_disks, machine)
     draft.add("restart the gateways", services.reload_gateways)
     text = f"record this machine at {move.address}"
@@ -151,6 +152,6 @@ def _restart_server(draft: Draft, own: Server) -> None:
     if cluster.has_own_etcd:
         draft.add("issue a certificate for etcd", Actions.certify, own, cluster.secrets)
         draft.add(f"restart {layout.ETCD}", services.restart, layout.ETCD)
-        draft.add("tell etcd the new address", readdress_actions.move_member, own, cluster)
+        draft.add("tell etcd the new address", actions.move_member, own, cluster)
     for unit in (layout.MDS, layout.FS):
         draft.add(f"restart {unit}", services.restart, unit)

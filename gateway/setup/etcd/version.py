@@ -13,7 +13,7 @@ from pathlib import Path
 from gateway.errors import UnavailableError
 from gateway.proto import etcd_pb2 as et
 from gateway.rpc.etcd_member import STATUS
-from gateway.setup import etcd
+from gateway.setup.etcd import client as etcd
 from gateway.setup.model import Cluster
 
 

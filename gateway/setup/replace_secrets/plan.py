@@ -20,11 +20,14 @@ from gateway.errors import (
     UnavailableError,
 )
 from gateway.health.status import Status
-from gateway.setup import checks, etcd, etcd_repair, layout, rekey_actions, services, state
+from gateway.setup import checks, layout, services, state
 from gateway.setup.actions import Actions
 from gateway.setup.draft import Draft, unreachable
+from gateway.setup.etcd import client as etcd
+from gateway.setup.etcd import repair as etcd_repair
 from gateway.setup.model import Facts, Machine, Request, Secrets
 from gateway.setup.observe import observe, observe_despite_denial
+from gateway.setup.replace_secrets import actions
 from gateway.setup.step import Step
 
 FIRST, FURTHER = "--replace-secrets", "--replace-secrets --join"
@@ -42,9 +45,7 @@ def steps_first() -> list[Step]:
         return plan_first(
             observe(Request(), asks_cluster=False), machine, None, etcd.new_authority()
         )
-    return plan_first(
-        observe_despite_denial(), machine, rekey_actions.status(), etcd.new_authority()
-    )
+    return plan_first(observe_despite_denial(), machine, actions.status(), etcd.new_authority())
 
 
 def steps_further(read_token: Callable[[], str]) -> list[Step]:
@@ -56,10 +57,10 @@ def steps_further(read_token: Callable[[], str]) -> list[Step]:
         if "token" in facts.identities:
             with contextlib.suppress(AccessError):  # the secrets have been replaced once more
                 return plan_further(services.despite_denials(lambda: observe(Request())), machine)
-    if rekey_actions.is_current(token := read_token()) and machine.pending != FURTHER:
+    if actions.is_current(token := read_token()) and machine.pending != FURTHER:
         return []
     text, begun = "join with the token", replace(machine, pending=FURTHER, stage=0)
-    return [Step(text, rekey_actions.redeem, token, begun).replanning()]
+    return [Step(text, actions.redeem, token, begun).replanning()]
 
 
 def _checked(option: str) -> Machine:
@@ -88,7 +89,7 @@ def plan_first(facts: Facts, machine: Machine, status: Status | None, new: Secre
     draft.keep_copy()
     if cluster.has_own_etcd:
         if machine.stage != ISOLATED:
-            draft.add("become the only member of etcd", rekey_actions.isolate, own, cluster)
+            draft.add("become the only member of etcd", actions.isolate, own, cluster)
             draft.add(
                 "record the removal of the others",
                 Actions.save_machine,
@@ -104,9 +105,9 @@ def plan_first(facts: Facts, machine: Machine, status: Status | None, new: Secre
         draft.add(f"restart {layout.ETCD}", services.restart, layout.ETCD)
         draft.add(f"restart {layout.MDS}", services.restart, layout.MDS)
     text = f"replace the cluster's authority, and make root the administrator admin@{machine.name}"
-    draft.add(text, rekey_actions.replace_authority, machine, own)
+    draft.add(text, actions.replace_authority, machine, own)
     _restart(draft)
-    draft.add("store the cluster's record", rekey_actions.overwrite, draft.cluster)
+    draft.add("store the cluster's record", actions.overwrite, draft.cluster)
     _end(draft)
     return draft.steps
 
@@ -145,7 +146,7 @@ def plan_further(facts: Facts, machine: Machine) -> list[Step]:
             draft.add("issue a certificate for etcd", Actions.certify, own, draft.cluster.secrets)
             draft.add("return to etcd", etcd_repair.readmit, own, draft.cluster)
         text = f"create new identities for {machine.name}"
-        draft.add(text, rekey_actions.enrol, machine, is_server=own is not None)
+        draft.add(text, actions.enrol, machine, is_server=own is not None)
         _restart(draft)
         draft.add(
             "record the new identities", Actions.save_machine, replace(machine, stage=RETURNED)

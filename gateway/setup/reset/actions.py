@@ -21,8 +21,9 @@ from gateway.health import health
 from gateway.health.status import Status
 from gateway.proto import security_pb2 as sec
 from gateway.security import identity
-from gateway.setup import etcd_members, layout, state, systemd
+from gateway.setup import layout, state, systemd
 from gateway.setup.actions import Actions, patiently, session
+from gateway.setup.etcd import members as etcd_members
 from gateway.setup.model import DATA, Machine, Server
 from gateway.setup.settings import with_settings
 from gateway.units import format_size

@@ -22,9 +22,11 @@ from gateway.errors import (
 from gateway.health import health
 from gateway.health.status import Status
 from gateway.security.identity import Identity
-from gateway.setup import etcd_members, reset_actions, services, state
+from gateway.setup import services, state
 from gateway.setup.actions import JOIN_HINT, TOKEN_ROLES, Actions, as_admin, patiently, session
+from gateway.setup.etcd import members as etcd_members
 from gateway.setup.model import Cluster, Machine, Server
+from gateway.setup.reset import actions as reset_actions
 
 
 def status() -> Status | None:

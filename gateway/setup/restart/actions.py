@@ -22,7 +22,7 @@ from gateway.setup import layout, settings, state, systemd
 from gateway.setup.actions import Actions, patiently, session
 from gateway.setup.model import Machine
 from gateway.setup.observe import configuration
-from gateway.setup.turn import Turn
+from gateway.setup.restart.turn import Turn
 
 DEFERRED = state.DIRECTORY / "restart-deferred"
 """Names the installation whose restart copygate-setup.service is to finish."""

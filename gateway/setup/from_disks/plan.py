@@ -12,10 +12,13 @@ from dataclasses import dataclass, replace
 from gateway.errors import BusyError, ConfigError, InvalidArgumentError
 from gateway.health import health
 from gateway.health.status import Status
-from gateway.setup import etcd_repair, rebuild_actions, survey, survivor_actions
 from gateway.setup import plan as ordinary
+from gateway.setup import survey
 from gateway.setup.actions import patiently, session
 from gateway.setup.draft import Draft
+from gateway.setup.etcd import repair as etcd_repair
+from gateway.setup.from_disks import actions
+from gateway.setup.last_server import actions as last_server_actions
 from gateway.setup.model import Facts, Request, Server
 from gateway.setup.observe import observe
 from gateway.setup.step import Step
@@ -75,10 +78,10 @@ def _finish(draft: Draft, status: Status) -> None:
         raise InvalidArgumentError(f"finish the rebuild on {cluster.servers[0].name}")
     if status.not_fit or status.cluster != cluster.rebuilding:
         text = "recover the metadata from the disks of all machines"
-        draft.add(text, rebuild_actions.recover, cluster.rebuilding)
+        draft.add(text, actions.recover, cluster.rebuilding)
         return
     if draft.machine.backups:
-        draft.add("accept the backup of the file systems, if any", rebuild_actions.accept_files)
+        draft.add("accept the backup of the file systems, if any", actions.accept_files)
     has_three = status.replicas > 1
     done = replace(cluster, rebuilding="", has_three=has_three, is_replicated=has_three)
     draft.store("let all machines start their gateways", done)
@@ -103,4 +106,4 @@ def _renew_etcd(draft: Draft, own: Server, found: Found) -> None:
     )
     text = "restart etcd with this server as its only member"
     draft.steps.append(Step(text, etcd_repair.restart_alone, own).confirmed(loss))
-    draft.add("wait for the metadata server", survivor_actions.await_mds)
+    draft.add("wait for the metadata server", last_server_actions.await_mds)

@@ -7,9 +7,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from gateway.errors import BusyError, InvalidArgumentError
-from gateway.setup import addresses, etcd_repair, survey, survivor_actions
+from gateway.setup import addresses, survey
 from gateway.setup.actions import Actions
 from gateway.setup.draft import Draft
+from gateway.setup.etcd import repair as etcd_repair
+from gateway.setup.last_server import actions
 from gateway.setup.model import Facts, Request, Server
 from gateway.setup.observe import observe
 from gateway.setup.step import Step
@@ -84,19 +86,19 @@ def plan(facts: Facts, found: Found, option: str = OPTION) -> list[Step]:
     if restarts:
         text = "restart etcd with this server as its only member"
         draft.add(text, etcd_repair.restart_alone, own)
-    draft.add("wait for the metadata server", survivor_actions.await_mds)
+    draft.add("wait for the metadata server", actions.await_mds)
     if restarts or facts.remote is None:
         draft.steps[-1] = draft.steps[-1].replanning()
     text = "label the disks, so that the other servers never take them back"
-    draft.add(text, survivor_actions.label, machine.disks, tuple(one.uid for one in others))
+    draft.add(text, actions.label, machine.disks, tuple(one.uid for one in others))
     for name in names:
         draft.add(f"revoke the identities of {name}", Actions.revoke, name)
     if option != KEEPING:
         if copysets := found.damage.copysets:
             text = f"continue {len(copysets)} copysets with their surviving replica"
-            force = Step(text, survivor_actions.force, copysets, found.damage.disks)
+            force = Step(text, actions.force, copysets, found.damage.disks)
             draft.steps.append(force.confirmed(loss))
-        draft.add("retire the lost disks", survivor_actions.retire, found.damage.disks)
+        draft.add("retire the lost disks", actions.retire, found.damage.disks)
     draft.store(f"record that {own.name} is the only server", draft.cluster)
     _mark(draft, "", "record that the recovery is complete")
     return draft.steps

@@ -19,8 +19,10 @@ from gateway.mds.security import users
 from gateway.mds.store import Space, backup, guard, migration, seal
 from gateway.mds.store.view import ViewTransaction
 from gateway.security.directory import SERVICE_USER
-from gateway.setup import adoption, etcd_repair, layout, state, survivor_actions, systemd
+from gateway.setup import adoption, layout, state, systemd
 from gateway.setup.actions import Actions, as_admin, patiently
+from gateway.setup.etcd import repair as etcd_repair
+from gateway.setup.last_server import actions as last_server_actions
 from gateway.setup.model import DATA
 
 _ACCEPTING = "copygate-fs-accept.service"
@@ -73,7 +75,7 @@ def recover(actions: Actions, cluster: str) -> None:
         "--rebuild --disk DIRECTORY, with --join if that has not joined; to abandon the rebuild, "
         "run on each machine: copygate setup --reset"
     )
-    survivor_actions.report(actions, as_admin(attempt))
+    last_server_actions.report(actions, as_admin(attempt))
 
 
 def accept_files(actions: Actions) -> None:

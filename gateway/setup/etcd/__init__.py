@@ -1,0 +1,2 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The etcd that setup runs on the servers, and `copygate recover etcd`."""
