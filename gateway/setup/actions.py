@@ -82,6 +82,12 @@ def as_admin(operation: Callable[[Session], T]) -> T:
         return patiently(lambda: operation(admin))
 
 
+def in_cluster(operation: Callable[[Session], object]) -> None:
+    """A machine without an administrator may retire its own chunkservers."""
+    with session("token", "admin", "machine") as mds:
+        patiently(lambda: operation(mds))
+
+
 class Actions:
     """The actions that several plans use. Each one can be repeated."""
 
@@ -256,14 +262,17 @@ class Actions:
         as_admin(attempt)
 
     def retire(self, chunkserver: int) -> None:
-        as_admin(lambda admin: Copysets(admin).retire(chunkserver))
+        in_cluster(lambda mds: Copysets(mds).retire(chunkserver))
 
     def drain(self, chunkservers: Sequence[int]) -> None:
-        for one in chunkservers:
-            as_admin(lambda admin: Copysets(admin).retire(one, wait=True, notice=self.notice))  # noqa: B023
+        def wait(mds: Session) -> None:
+            for one in chunkservers:
+                Copysets(mds).retire(one, wait=True, progress=self.progress, notice=self.notice)
+
+        in_cluster(wait)
 
     def forget(self, chunkserver: int) -> None:
-        as_admin(lambda admin: Copysets(admin).forget(chunkserver))
+        in_cluster(lambda mds: Copysets(mds).forget(chunkserver))
 
     def await_stop(self, server: Server | None) -> None:
         """A running machine must read the record before it loses its identity."""

@@ -3,8 +3,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 
+from gateway.api.copysets import Copyset
 from gateway.errors import (
     BusyError,
     ConfigError,
@@ -331,12 +332,23 @@ def _check_known(name: str, remote: Remote) -> None:
 
 
 def _check_no_loss(name: str, ids: Sequence[int], remote: Remote) -> None:
-    """Only a majority of a copyset is certain to have all acknowledged writes."""
-    for copyset in remote.copysets:
+    if copyset := lacking_majority(remote.copysets, ids):
+        raise BusyError(
+            f"giving up {name} could lose data: copyset {copyset.copyset} has no majority",
+            hint="start the machines that are down, or see: copygate recover",
+        )
+
+
+def lacking_majority(
+    copysets: Iterable[Copyset], ids: Container[int], without: Container[int] = ()
+) -> Copyset | None:
+    """A copyset that forbids giving up these chunkservers, if those in `without` stop.
+
+    Only a majority of a copyset is certain to have all acknowledged writes.
+    """
+    for copyset in copysets:
         voters = [member for member in copyset.members if member.role != "learner"]
-        has_majority = 2 * sum(member.online for member in voters) > len(voters)
-        if not has_majority and any(member.chunkserver in ids for member in voters):
-            raise BusyError(
-                f"giving up {name} could lose data: copyset {copyset.copyset} has no majority",
-                hint="start the machines that are down, or see `copygate manual recovery`",
-            )
+        left = sum(one.online and one.chunkserver not in without for one in voters)
+        if 2 * left <= len(voters) and any(one.chunkserver in ids for one in voters):
+            return copyset
+    return None

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -18,7 +18,7 @@ from gateway.health import health
 from gateway.health.status import Status
 from gateway.setup import layout, state, systemd
 from gateway.setup import observe as observation
-from gateway.setup.actions import Actions, patiently, session
+from gateway.setup.actions import Actions, in_cluster, patiently, session
 from gateway.setup.model import Disk, Facts, Machine, Request
 
 REPLACEMENT = state.DIRECTORY / "last-replacement"
@@ -76,12 +76,6 @@ def _chunkserver_in(data: Path, mds: Session) -> int | None:
     return next((one.id for one in mds.status().chunkservers if one.uuid == uuid), None)
 
 
-def _in_cluster(operation: Callable[[Session], object]) -> None:
-    """A machine without an administrator may retire its own chunkservers."""
-    with session("admin", "machine") as mds:
-        patiently(lambda: operation(mds))
-
-
 def start_anew(_: Actions, disk: Disk, earlier: Sequence[int]) -> None:
     """The MDS gives an address to a new chunkserver only when the earlier one is silent."""
 
@@ -95,31 +89,15 @@ def start_anew(_: Actions, disk: Disk, earlier: Sequence[int]) -> None:
             raise BusyError(f"{disk.unit} does not report", hint=f"see: journalctl -u {disk.unit}")
 
     systemd.systemctl("stop", disk.unit)
-    _in_cluster(check_stopped)
+    in_cluster(check_stopped)
     systemd.start(disk.unit)
-    _in_cluster(check_started)
+    in_cluster(check_started)
     with contextlib.suppress(CopygateError):  # only to show its serial number sooner
         systemd.systemctl("start", "--no-block", "copygate-disk-health.service")
 
 
 def record_replacement(_: Actions, disk: Disk) -> None:
-    _in_cluster(lambda mds: REPLACEMENT.write_text(str(_chunkserver_in(Path(disk.data), mds))))
-
-
-def retire(_: Actions, chunkserver: int) -> None:
-    _in_cluster(lambda mds: Copysets(mds).retire(chunkserver))
-
-
-def drain(actions: Actions, chunkservers: Sequence[int]) -> None:
-    def wait(mds: Session) -> None:
-        for one in chunkservers:
-            Copysets(mds).retire(one, wait=True, progress=actions.progress, notice=actions.notice)
-
-    _in_cluster(wait)
-
-
-def forget(_: Actions, chunkserver: int) -> None:
-    _in_cluster(lambda mds: Copysets(mds).forget(chunkserver))
+    in_cluster(lambda mds: REPLACEMENT.write_text(str(_chunkserver_in(Path(disk.data), mds))))
 
 
 def disable(_: Actions, disk: Disk) -> None:

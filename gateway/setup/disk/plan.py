@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Plans `setup --replace-disk` and `setup --remove-disk`. The planners are pure.
+"""Plans `disk replace` and `disk remove`. The planners are pure.
 
 They store no progress: the cluster's chunkservers and the mounted disk show what is left to do.
 """
@@ -7,17 +7,22 @@ They store no progress: the cluster's chunkservers and the mounted disk show wha
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from dataclasses import replace
 
 from gateway.errors import BusyError, ExistsError, InvalidArgumentError, NotFoundError
 from gateway.health.status import Chunkserver
 from gateway.rpc.endpoint import written
 from gateway.setup import checks
+from gateway.setup.actions import Actions
 from gateway.setup.disk import actions
 from gateway.setup.disk.actions import DiskFacts
 from gateway.setup.model import Disk, Request
 from gateway.setup.step import Step
+
+_ADD_FIRST = (
+    "mount the new disk elsewhere, and use `copygate disk add`, then `copygate disk remove`"
+)
 
 
 def replacement_steps(path: str, request: Request) -> list[Step]:
@@ -35,7 +40,7 @@ def plan_replacement(path: str, request: Request, facts: DiskFacts) -> list[Step
     if disk.data == path:
         raise InvalidArgumentError(
             f"{path} is the directory of an adopted chunkserver",
-            hint="add the new disk with --disk, then use --remove-disk",
+            hint=_ADD_FIRST,
         )
     servers = _chunkservers(disk, facts)
     new = next((one for one in servers if one.id == facts.mounted), None)
@@ -111,33 +116,28 @@ def _named(server: Chunkserver) -> str:
 def _empty(servers: Sequence[Chunkserver]) -> Iterator[Step]:
     for one in servers:
         if one.needed:
-            yield Step(f"put the replicas of {_named(one)} on other disks", actions.retire, one.id)
+            yield Step(f"put the replicas of {_named(one)} on other disks", Actions.retire, one.id)
     if ids := [one.id for one in servers if one.needed]:
         text = "wait for the replicas; after an interruption, the cluster continues with them"
-        yield Step(text, actions.drain, ids)
+        yield Step(text, Actions.drain, ids)
 
 
 def _forget(servers: Iterable[Chunkserver]) -> list[Step]:
-    return [Step(f"forget chunkserver {one.id}", actions.forget, one.id) for one in servers]
+    return [Step(f"forget chunkserver {one.id}", Actions.forget, one.id) for one in servers]
 
 
 def _check_majority(
-    servers: Sequence[Chunkserver], facts: DiskFacts, without: Iterable[int]
+    servers: Sequence[Chunkserver], facts: DiskFacts, without: Container[int]
 ) -> None:
-    """Only a majority of a copyset is certain to have all acknowledged writes."""
-    ids, stopped = {one.id for one in servers}, set(without)
-    for copyset in facts.copysets:
-        voters = [member for member in copyset.members if member.role != "learner"]
-        left = sum(one.online and one.chunkserver not in stopped for one in voters)
-        if 2 * left <= len(voters) and any(one.chunkserver in ids for one in voters):
-            hint = "start the chunkservers that are down"
-            if len(voters) < 3:
-                hint = "if the old disk works, mount it again, and use --disk and --remove-disk"
-            raise BusyError(
-                f"giving up this disk could lose data: copyset {copyset.copyset} has no majority "
-                "without it",
-                hint=f"{hint}; otherwise see `copygate manual recovery`",
-            )
+    if copyset := checks.lacking_majority(facts.copysets, {one.id for one in servers}, without):
+        hint = "start the chunkservers that are down"
+        if sum(member.role != "learner" for member in copyset.members) < 3:
+            hint = f"if the old disk works, mount it again; {_ADD_FIRST}"
+        raise BusyError(
+            f"giving up this disk could lose data: copyset {copyset.copyset} has no majority "
+            "without it",
+            hint=f"{hint}; otherwise see `copygate manual recovery`",
+        )
 
 
 def _check_destinations(path: str, servers: Sequence[Chunkserver], facts: DiskFacts) -> None:
@@ -150,5 +150,5 @@ def _check_destinations(path: str, servers: Sequence[Chunkserver], facts: DiskFa
         if len(staying) < len(copyset.members) and zones <= set(staying):
             raise BusyError(
                 f"no other disk can take the replicas of {path}",
-                hint="first add a disk with --disk, or use --replace-disk",
+                hint="first use `copygate disk add`, or exchange it and use `copygate disk replace`",
             )
