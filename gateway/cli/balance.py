@@ -11,6 +11,7 @@ from gateway.api.copysets import Copysets
 from gateway.base.results import to_json
 from gateway.cli.app import SIZE, App, pairs, pass_app, table
 from gateway.cli.audit import audit
+from gateway.cli.machine_changes import replace_secrets
 from gateway.cli.security import init, renew_authority, secure, token
 from gateway.cli.status import FAILING, status
 from gateway.units import format_period, format_size
@@ -29,7 +30,7 @@ def cluster() -> None:
     """
 
 
-for command in (status, init, token, secure, renew_authority, audit):
+for command in (status, init, token, secure, renew_authority, replace_secrets, audit):
     cluster.add_command(command)
 
 

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 
 import click
 
+from gateway.cli import disk_changes
 from gateway.cli.app import App, pass_app, table
 from gateway.health import health, scrub
 from gateway.health.status import Chunkserver
@@ -40,7 +41,11 @@ _COLUMNS: dict[str, Callable[[Chunkserver], object]] = {
 
 @click.group()
 def disk() -> None:
-    """Show the data disks."""
+    """List, add, replace and remove data disks."""
+
+
+for command in disk_changes.COMMANDS:
+    disk.add_command(command)
 
 
 @disk.command("list")

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Sequence
 import click
 
 from gateway.api import machines
+from gateway.cli import machine_changes
 from gateway.cli.app import App, pairs, pass_app, table
 from gateway.health.machines import Machine, Service
 from gateway.health.status import Chunkserver, Device
@@ -18,13 +19,17 @@ _UNKNOWN = (Device("", None, None, "unknown", None, None),)
 
 @click.group()
 def machine() -> None:
-    """Show the machines, and whether they can be switched off."""
+    """Show, replace, remove and upgrade machines."""
+
+
+for command in machine_changes.COMMANDS:
+    machine.add_command(command)
 
 
 @machine.command("list")
 @pass_app
 def list_machines(app: App) -> None:
-    """List the machines with their services, version, disks and space.
+    """List the machines with their services, version and disks.
 
     A machine can be switched off if clients could continue to read and write without it. Switch off
     only one, and then look again.

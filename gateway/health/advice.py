@@ -144,7 +144,7 @@ def _metadata(status: Status) -> Iterator[str]:
             if outages.setup_path(status, status.chunkservers) and not member.refuses_writes:
                 yield (
                     "if its directory /var/lib/copygate-etcd is lost or damaged: stop "
-                    "copygate-etcd, empty the directory, then run on that machine: copygate setup"
+                    "copygate-etcd, empty the directory, then run there: copygate recover etcd"
                 )
     if status.zones_missing and not status.not_fit:  # else it does not know them yet
         yield f"start chunkservers in {status.zones_missing} more zones, such as other machines"
@@ -185,7 +185,7 @@ def _disks(status: Status) -> Iterator[str]:
     if path := outages.setup_path(status, single):
         yield (
             f"if the disk at {path} on {single[0].server} is lost: mount an empty one there, then "
-            f"run on that machine: copygate setup --replace-disk {path}"
+            f"run on that machine: copygate disk replace {path}"
         )
     elif single:
         yield (

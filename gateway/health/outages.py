@@ -90,8 +90,8 @@ def remedy(status: Status, outage: Outage) -> str:
     start = f"start machine {name}, or check its network and services; if it is lost for good,"
     if path := setup_path(status, outage.disks):
         return (
-            f"{start} run `copygate setup --new-token` on a server, and on its replacement: "
-            f"copygate setup --join --replace {shlex.quote(name)} --disk {path}"
+            f"{start} run `copygate machine token` on a server, and on its replacement: "
+            f"copygate machine replace {shlex.quote(name)} --disk {path}"
         ) + f" (with one --disk for each of its {count} disks)" * (count > 1)
     return f"{start} replace it; see: copygate manual recovery"
 

@@ -50,7 +50,7 @@ from gateway.setup.settings import with_settings
 T = TypeVar("T")
 
 TOKEN_ROLES = ("admin", "mds")
-JOIN_HINT = "for a new token, run on a machine of the cluster: copygate setup --new-token"
+JOIN_HINT = "for a new token, run on a machine of the cluster: copygate machine token"
 FOLLOW_S = 5.0
 """How often each machine reads the cluster's record."""
 PATIENCE_S = 180.0

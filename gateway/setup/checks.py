@@ -39,12 +39,16 @@ CLOCK_SKEW_S = 60
 SERVER_PORTS = (MDS_PORT, MDS_PORT + 1, ETCD_PORT, PEER_PORT, FS_PORT)
 DISK_OVERHEAD = 2 << 30
 """For a chunkserver's log and reserve."""
-_HOST_FILE_SYSTEMS = ("ext4", "xfs", "btrfs")
+HOST_FILE_SYSTEMS = ("ext4", "xfs", "btrfs")
 _BY_HAND = "setup does not change a cluster that was set up by hand"
-_UNDO = "undo its setup with: copygate setup --reset"
-_BEGIN_AGAIN = "if that machine has left, begin again with `copygate setup --reset` on each machine"
+_UNDO = "undo its setup with: copygate machine reset"
+_BEGIN_AGAIN = "if that machine has left, begin again with `copygate machine reset` on each machine"
 _UP_CARRIED = {"data", "volume", "iscsi", "web", "timeout", "group", "allow_remote", "run_dir"}
 _UP_CARRIED |= {"wal_size", "backlog", "chunk_cache", "scrub_rate"}
+
+
+def if_lost(name: str) -> str:
+    return f"if that machine is lost, use `copygate machine replace {name}` on its replacement"
 
 
 def check_address(address: str, *, is_usable: bool) -> None:
@@ -64,10 +68,10 @@ def check_request(request: Request, facts: Facts) -> None:
         machine.check_nothing_pending()
     if machine is None:
         if request.remove:
-            raise InvalidArgumentError("run --remove on a machine that `copygate setup` has set up")
+            raise InvalidArgumentError("run this on a machine that `copygate setup` has set up")
         if facts.has_joined and not request.join:
             raise InvalidArgumentError(
-                "this machine has begun to join", hint=f"add --join, or {_UNDO}"
+                "this machine has begun to join", hint=f"repeat that command, or {_UNDO}"
             )
         if not (request.disks or request.adopt):
             raise InvalidArgumentError(
@@ -83,8 +87,8 @@ def check_request(request: Request, facts: Facts) -> None:
     ):
         raise ExistsError(
             f"this machine is already {machine.name} at {machine.address} in a cluster",
-            hint="to change the address, give only --address; otherwise omit --join, --replace, "
-            f"--adopt and --rebuild, or {_UNDO}",
+            hint="to add a disk, use `copygate disk add`; to change the address, use "
+            f"`copygate machine set-address`; otherwise {_UNDO}",
         )
     elif request.remove and not machine.is_done:
         raise BusyError("this machine's own setup is unfinished", hint="run: copygate setup")
@@ -105,7 +109,7 @@ def _check_fresh(request: Request, facts: Facts) -> None:
         if key in facts.config.get(table, {}):
             raise ConfigError(f"{key} is set in [{table}] of {layout.CONFIG}", hint=_BY_HAND)
     if request.rebuild and "etcd" in facts.config.get("mds", {}):
-        raise ConfigError("--rebuild makes a new etcd", hint="remove the etcd keys from [mds]")
+        raise ConfigError("a rebuild makes a new etcd", hint="remove the etcd keys from [mds]")
     if "admin" in facts.identities or ("machine" in facts.identities and not request.join):
         raise ExistsError(
             "this machine already has an identity",
@@ -154,7 +158,7 @@ def check_disk(path: str, port: int, request: Request, facts: Facts) -> None:
     place, skip = facts.places[checked_path(path)], "or give --no-mount-check"
     if not place.is_directory:
         raise NotFoundError(
-            f"--disk {path} is not a directory",
+            f"{path} is not a directory",
             hint="create a file system on the disk, add it to /etc/fstab, and mount it",
         )
     kept_disks.check_disk(path, place, request, facts)
@@ -167,7 +171,7 @@ def check_disk(path: str, port: int, request: Request, facts: Facts) -> None:
             raise ConfigError(
                 f"{path} would not be mounted after a reboot", hint=f"add it to /etc/fstab, {skip}"
             )
-        if place.kind not in _HOST_FILE_SYSTEMS:
+        if place.kind not in HOST_FILE_SYSTEMS:
             raise ConfigError(f"{path} is {place.kind}", hint=f"use ext4, XFS or Btrfs, {skip}")
     if port >= FS_PORT:
         raise InvalidArgumentError(f"a machine can have at most {FS_PORT - DISK_PORT} disks")
@@ -201,7 +205,8 @@ def check_joining(
     if remote.cluster.rebuilding and not machine.rebuilds:
         raise BusyError(
             "the cluster is being rebuilt from its data disks",
-            hint="add --rebuild if this machine has some of them; otherwise join afterwards",
+            hint="if this machine has some of them, use `copygate recover from-disks --join`; "
+            "otherwise join afterwards",
         )
     if machine.rebuilds and not remote.cluster.rebuilding:
         kept_disks.check_late(machine, facts, remote)
@@ -215,18 +220,17 @@ def check_joining(
         if other.address == machine.address and other.name != machine.replaces:
             raise ExistsError(
                 f"{machine.address} is the address of {other.name}",
-                hint=again or f"if that machine is lost, add --replace {other.name}",
+                hint=again or if_lost(other.name),
             )
     is_taken = machine.name in remote.machines or remote.cluster.named(machine.name)
     if is_taken and machine.name != machine.replaces:
         raise ExistsError(
             f"the cluster already has a machine {machine.name}",
-            hint="change the host name; "
-            + (again or f"if that machine is lost, add --replace {machine.name}"),
+            hint=f"change the host name; {again or if_lost(machine.name)}",
         )
     old = machine.replaces
     if old is not None and (remote.cluster.has_given_up_disks(old) or not disks_of(old, status)):
-        _check_known(old, remote)
+        check_known(old, remote)
     kept = kept_disks.chunkservers(machine, facts, remote, status)
     if old is None:
         return ()
@@ -237,16 +241,16 @@ def check_joining(
             hint="turn it off for good, and wait until `copygate status` shows that",
         )
     lost = tuple(one.id for one in disks if one not in kept)
-    _check_no_loss(old, lost, remote)
+    check_no_loss(old, lost, remote)
     free_bytes += sum(one.used for one in kept)
-    if lost and (used := sum(pool.used for pool, _ in _short_of_zones(old, status))) > free_bytes:
+    if lost and (used := sum(pool.used for pool, _ in short_of_zones(old, status))) > free_bytes:
         raise NoSpaceError(
             f"{old} had {format_size(used)}, but these disks take {format_size(free_bytes)}"
         )
     return lost
 
 
-def _short_of_zones(name: str, status: Status) -> Iterator[tuple[Pool, int]]:
+def short_of_zones(name: str, status: Status) -> Iterator[tuple[Pool, int]]:
     """The pools whose replicas on a machine the others cannot take, with their other zones."""
     for pool in status.pools:
         disks = [one for one in status.chunkservers if (one.pool or "default") == pool.name]
@@ -275,7 +279,7 @@ def check_new_server(cluster: Cluster, status: Status, facts: Facts) -> None:
         if not is_up(other.address, status) or problems.get(other.etcd_url):
             raise BusyError(
                 f"{other.name} does not answer, so a new member could cost etcd its quorum",
-                hint=f"start it; if it is lost, use --replace {other.name}",
+                hint=f"start it; {if_lost(other.name)}",
             )
     if len(cluster.servers) == SERVERS and not cluster.is_replicated:
         used = sum(pool.used for pool in status.pools if pool.name == "default")
@@ -284,7 +288,8 @@ def check_new_server(cluster: Cluster, status: Status, facts: Facts) -> None:
                 raise NoSpaceError(
                     f"three replicas need {format_size(used)} on each machine, but the disks of "
                     f"{other.name} take {format_size(other.free_bytes)}",
-                    hint=f"add a --disk on {other.name}, or delete volumes with --permanent",
+                    hint=f"use `copygate disk add` on {other.name}, or "
+                    "delete volumes with --permanent",
                 )
 
 
@@ -300,38 +305,13 @@ def _check_etcd_version(cluster: Cluster, facts: Facts) -> None:
         )
 
 
-def check_removal(name: str, machine: Machine, remote: Remote, status: Status) -> None:
-    _check_known(name, remote)
-    cluster = remote.cluster
-    if name == machine.name:
-        raise InvalidArgumentError(
-            "a machine cannot remove itself", hint="use another machine, or --reset"
-        )
-    if (server := cluster.named(name)) and (cluster.has_three or server == cluster.servers[0]):
-        raise BusyError(
-            f"{name} has a vote in etcd; without it, one failure would cost the quorum",
-            hint=f"turn it off, and run on a new machine: copygate setup --join --replace {name}",
-        )
-    if name in remote.gateways:
-        raise BusyError(
-            f"iSCSI exports use the gateway {name}",
-            hint=f"for each, run: copygate iscsi unexport VOLUME --gateway {name}",
-        )
-    _check_no_loss(name, [one.id for one in disks_of(name, status)], remote)
-    for pool, zones in _short_of_zones(name, status):
-        raise BusyError(
-            f"without {name}, pool {pool.name} has {zones} zones for {pool.replicas} replicas",
-            hint="add a machine first, or start those that are down",
-        )
-
-
-def _check_known(name: str, remote: Remote) -> None:
+def check_known(name: str, remote: Remote) -> None:
     known = {*remote.machines, *remote.cluster.leaving, *(s.name for s in remote.cluster.servers)}
     if name not in known:
         raise NotFoundError(f"there is no machine {name}; there are: {', '.join(sorted(known))}")
 
 
-def _check_no_loss(name: str, ids: Sequence[int], remote: Remote) -> None:
+def check_no_loss(name: str, ids: Sequence[int], remote: Remote) -> None:
     if copyset := lacking_majority(remote.copysets, ids):
         raise BusyError(
             f"giving up {name} could lose data: copyset {copyset.copyset} has no majority",

@@ -7,7 +7,7 @@ from collections.abc import Callable, Container
 from dataclasses import replace
 from typing import Any, Concatenate
 
-from gateway.errors import UnavailableError
+from gateway.errors import InvalidArgumentError, UnavailableError
 from gateway.health.status import Status
 from gateway.setup import layout
 from gateway.setup.actions import Actions
@@ -102,6 +102,18 @@ class Draft:
         for unit in units:
             if unit not in self.facts.applied.units:
                 self.add(f"enable and start {unit}", Actions.start, unit)
+
+
+def finished_server(facts: Facts) -> tuple[Draft, Server]:
+    """For an operation that only a server can run, and only between other operations."""
+    machine = facts.machine
+    draft = Draft(facts, machine) if machine and machine.is_done else None
+    if draft is None or draft.server is None:
+        raise InvalidArgumentError(
+            "this machine is not a server whose setup is complete", hint="see: copygate recover"
+        )
+    draft.machine.check_nothing_pending()
+    return draft, draft.server
 
 
 def unreachable() -> UnavailableError:

@@ -29,13 +29,10 @@ def check_disk(path: str, place: Place, request: Request, facts: Facts) -> None:
 
 def _use_of(place: Place, machine: Machine | None) -> str:
     if machine and place.cluster and place.cluster == machine.rebuilds:
-        return "if the rebuild has left this disk out, add --rebuild"
+        return "if the rebuild has left this disk out, use `copygate recover from-disks`"
     if machine or not place.cluster:
         return "use another disk that is empty"
-    return (
-        "to keep its data, use --join --replace with the machine's former name, or --rebuild "
-        "--join if all servers were lost; otherwise use another disk that is empty"
-    )
+    return "to keep its data, see `copygate recover`; otherwise use another disk that is empty"
 
 
 def _with_data(machine: Machine, facts: Facts) -> dict[str, Place]:
@@ -65,8 +62,8 @@ def cluster_of(machine: Machine, facts: Facts) -> str:
 def describe_rebuild(facts: Facts) -> str:
     lines = [
         "This makes new servers for these disks, so all former servers must be lost. If two are "
-        "left, use --join --replace instead. If one is left, run there: copygate setup "
-        "--only-server --keep-disks",
+        "left, use `copygate machine replace` instead. If one is left, run there: "
+        "copygate recover last-server --keep-disks",
         "The volumes keep their data. The settings for backups and mail are lost.",
         "Users that are newer than the backup are lost."
         if any(facts.backups.values())
@@ -96,7 +93,7 @@ def check_late(machine: Machine, facts: Facts, remote: Remote) -> None:
     if "" not in remote.disks or not disks.isdisjoint(remote.disks):
         raise InvalidArgumentError(
             "the cluster is not being rebuilt",
-            hint="instead of --rebuild, use --replace with the machine's former name",
+            hint="use `copygate machine replace` with the machine's former name",
         )
 
 
@@ -111,7 +108,7 @@ def chunkservers(
             continue
         if any(one.uid in place.gave_up for one in remote.cluster.servers):
             raise ExistsError(
-                f"{data} has continued alone after --only-server, so it differs from the cluster",
+                f"{data} has continued alone with the last server, so it differs from the cluster",
                 hint=_OTHER_DISK,
             )
         disk = next((d for d in status.chunkservers if d.id == remote.disks.get(place.disk)), None)

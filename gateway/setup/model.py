@@ -7,6 +7,7 @@ import ipaddress
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
+from enum import IntEnum, StrEnum
 from pathlib import Path
 from typing import Any
 
@@ -59,6 +60,36 @@ class Disk:
         return DISK_PORT + self.number - 1
 
 
+class Pending(StrEnum):
+    """An operation that has begun. The values are stored."""
+
+    NONE = ""
+    RESET = "--reset"
+    SET_ADDRESS = "--address"
+    LAST_SERVER = "--only-server"
+    LAST_SERVER_WITH_DISKS = "--only-server --keep-disks"
+    SECRETS = "--replace-secrets"
+    SECRETS_JOIN = "--replace-secrets --join"
+
+
+class Stage(IntEnum):
+    """How far a pending operation has come, where no other fact shows it. The values are stored."""
+
+    BEGUN = 0
+    SWITCHED = 1
+    """The machine has its new address or identities, or is the only member of etcd."""
+
+
+_COMMANDS = {
+    Pending.RESET: "copygate machine reset",
+    Pending.SET_ADDRESS: "copygate machine set-address {}",
+    Pending.LAST_SERVER: "copygate recover last-server",
+    Pending.LAST_SERVER_WITH_DISKS: "copygate recover last-server --keep-disks",
+    Pending.SECRETS: "copygate cluster replace-secrets",
+    Pending.SECRETS_JOIN: "copygate cluster replace-secrets --join",
+}
+
+
 @dataclass(frozen=True, slots=True)
 class Machine:
     """What this machine was asked to become. It is stored before the first change."""
@@ -74,15 +105,19 @@ class Machine:
     replaced_disks: tuple[int, ...] = ()
     """The IDs of the chunkservers of `replaces`, except those whose disks this machine has."""
     rebuilds: str = ""
-    """The UUID of the cluster whose disks it has brought to --rebuild."""
+    """The UUID of the cluster whose disks it has brought to a rebuild."""
     backups: tuple[str, ...] = ()
     is_done: bool = False
-    pending: str = ""
-    """The options of an operation that has begun. Until it ends, the machine follows no record."""
-    stage: int = 0
-    """How far that operation has come, where no other fact shows it."""
+    pending: Pending = Pending.NONE
+    """Until it ends, the machine follows no record."""
+    stage: Stage = Stage.BEGUN
+    moves_to: str = ""
+    """The address of Pending.SET_ADDRESS."""
     given_up_by: tuple[str, ...] = ()
     """The servers that have continued without this one, which has therefore stopped."""
+
+    def at(self, pending: Pending, stage: Stage = Stage.BEGUN, moves_to: str = "") -> Machine:
+        return replace(self, pending=pending, stage=stage, moves_to=moves_to)
 
     @property
     def way_back(self) -> str:
@@ -90,17 +125,16 @@ class Machine:
         others = " and ".join(self.given_up_by)
         return (
             f"{others} continued without this server, which has stopped and kept its data; to join "
-            "that side, begin with `copygate setup --reset`; if it was a mistake, turn "
-            f"{others} off, and run `copygate setup` on each server that was given up"
+            "that side, begin with `copygate machine reset`; if it was a mistake, turn "
+            f"{others} off, and run `copygate recover old-servers` on each server that was given up"
         )
 
     def check_nothing_pending(self) -> None:
         if self.given_up_by:
             raise BusyError("the cluster has given this server up", hint=self.way_back)
         if self.pending:
-            raise BusyError(
-                "an earlier command is unfinished", hint=f"run: copygate setup {self.pending}"
-            )
+            command = _COMMANDS[self.pending].format(self.moves_to)
+            raise BusyError("an earlier command is unfinished", hint=f"run: {command}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -191,7 +225,7 @@ class Cluster:
         return last is not None and not last.keeps_disks
 
     def has_vote(self, server: Server) -> bool:
-        """In etcd. The second server gets it when the third joins, also after --only-server."""
+        """In etcd. The second server gets it when the third joins, also after a recovery."""
         return server == self.servers[0] or (self.has_three and len(self.servers) == SERVERS)
 
     def without(self, name: str | None) -> Cluster:

@@ -24,6 +24,7 @@ from gateway.setup.model import (
     Request,
     Server,
 )
+from gateway.setup.remove import plan as remove
 from gateway.setup.step import Step
 
 _SELECTION = ("volumes", "groups", "all_volumes")
@@ -94,7 +95,7 @@ class _Planner(Draft):
         self._start_disks()
         self._finish()
         if self._request.remove:
-            self._remove(self._request.remove)
+            remove.plan(self, self._request.remove)
         return self.steps
 
     def _take_place(self) -> Server | None:
@@ -118,7 +119,7 @@ class _Planner(Draft):
             remote, status = self.remote
             is_admin = "token" in facts.identities
             if machine.replaces and not is_admin:
-                raise AccessError("--replace needs a token from `copygate setup --new-token`")
+                raise AccessError("a replacement needs a token from `copygate machine token`")
             others = cluster.without(machine.replaces)
             serves = (
                 is_admin and "machine" not in facts.identities and len(others.servers) < SERVERS
@@ -242,7 +243,7 @@ class _Planner(Draft):
                 raise UnavailableError(
                     "this server has lost its member of etcd, and no metadata server answers",
                     hint="start the other servers; if they have no data of etcd either, run "
-                    "`copygate setup --rebuild` on one",
+                    "`copygate recover etcd` on one",
                 )
             self.add("join etcd again", etcd_repair.readmit, server, self.cluster)
 
@@ -274,7 +275,7 @@ class _Planner(Draft):
         if grows and not cluster.is_replicated:
             self.add("wait until all data has three replicas", Actions.replicate)
             self.store("record the three replicas", replace(self.cluster, is_replicated=True))
-        elif grows and not machine.replaces:  # after --only-server
+        elif grows and not machine.replaces:  # after `recover last-server`
             self.add("wait until all data has three replicas", Actions.replicate)
 
     def _finish(self) -> None:
@@ -286,28 +287,3 @@ class _Planner(Draft):
             self.add("record that the setup is complete", Actions.save_machine, done)
         if self.facts.identities & {"token", "used token"}:
             self.add("delete the identity that the token gave", Actions.dismiss, self.machine.name)
-
-    def _remove(self, name: str) -> None:
-        if self.server is None:
-            raise InvalidArgumentError("run --remove on one of the first three machines")
-        (remote, status), server = self.remote, self.cluster.named(name)
-        checks.check_removal(name, self.machine, remote, status)
-        disks = checks.disks_of(name, status)
-        for disk in disks:  # all of them first, so that none receives the replicas of another
-            self.add(f"move the replicas off chunkserver {disk.id}", Actions.retire, disk.id)
-        if disks:
-            self.add("wait for the replicas", Actions.drain, [disk.id for disk in disks])
-        if name not in self.cluster.leaving:
-            leaving = (*self.cluster.leaving, name)
-            self.store(f"tell {name} to stop", replace(self.cluster, leaving=leaving))
-        self.add(f"wait until {name} has stopped", Actions.await_stop, server)
-        for disk in disks:
-            self.add(f"forget chunkserver {disk.id}", Actions.forget, disk.id)
-        rest = self.cluster.without(name)
-        if server is not None and rest.has_own_etcd:
-            self.add(f"remove {name} from etcd", Actions.prune_etcd, rest)
-        self.add(f"revoke the identities of {name}", Actions.revoke, name)
-        leaving = tuple(one for one in rest.leaving if one != name)
-        self.store(f"record that {name} is gone", replace(rest, leaving=leaving))
-        if server is not None:
-            self.write_files()

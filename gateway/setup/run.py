@@ -38,12 +38,13 @@ from gateway.setup.actions import (
     ChangedError,
     patiently,
 )
+from gateway.setup.checks import if_lost
 from gateway.setup.model import SERVERS, Machine, Request
 from gateway.setup.observe import observe
 from gateway.setup.old_servers import plan as old_servers
 from gateway.setup.plan import plan
 from gateway.setup.replace_secrets import actions as replace_secrets_actions
-from gateway.setup.replace_secrets import plan as replace_secrets
+from gateway.setup.replace_secrets import plan as secrets_plan
 from gateway.setup.reset import plan as reset
 from gateway.setup.restart import actions as restart_actions
 from gateway.setup.restart import plan as restart
@@ -93,23 +94,16 @@ def set_up(
     confirm: Callable[[str], None] = _refuse,
 ) -> Outcome:
     """Calls `read_token` only if this machine has yet to join. `notice` precedes each step."""
-    _check_system()
+    check_system()
     before = state.load()
     if request.join and before.machine is None and not before.seeds:
         request = replace(request, token=checked_token(read_token()))
-    planner, settle_s = _planner(request), SETTLE_S
-    if before.machine and before.machine.given_up_by and request == Request():
-        planner, settle_s = old_servers.return_steps, DISCOVERY_S
+    planner = _planner(request)
     if request.address and set_address.is_wanted(request, before.machine):
         planner = partial(set_address.steps, request.address)
     try:
         outcome = carry_out(
-            planner,
-            dry_run=dry_run,
-            notice=notice,
-            progress=progress,
-            confirm=confirm,
-            settle_s=settle_s,
+            planner, dry_run=dry_run, notice=notice, progress=progress, confirm=confirm
         )
     except CopygateError as error:
         if request.join and not dry_run:
@@ -140,9 +134,9 @@ def replace_secrets(
     confirm: Callable[[str], None] = _refuse,
 ) -> Outcome:
     """Without `read_token`, this is the first machine. Others may be waiting, so it does not."""
-    planner: Planner = replace_secrets.steps_first
+    planner: Planner = secrets_plan.steps_first
     if read_token is not None:
-        planner = partial(replace_secrets.steps_further, cache(lambda: checked_token(read_token())))
+        planner = partial(secrets_plan.steps_further, cache(lambda: checked_token(read_token())))
     outcome = carry_out(
         planner, dry_run=dry_run, notice=notice, progress=progress, confirm=confirm, settle_s=0
     )
@@ -165,7 +159,7 @@ def carry_out(
     settle_s: float = SETTLE_S,
 ) -> Outcome:
     """Runs any operation. `confirm` gets each Step.loss, and raises unless the user agrees."""
-    _check_system()
+    check_system()
     steps = planner()  # a refusal leaves no trace
     if dry_run:
         return Outcome(False, tuple(step.text for step in steps), losses=_losses(steps))
@@ -209,7 +203,7 @@ def checked_token(text: str) -> str:
 
 def new_token() -> str:
     """For the servers that are missing, or else for one machine."""
-    _check_system()
+    check_system()
     local = state.load()
     if not (local.machine and local.cluster and local.cluster.server(local.machine)):
         raise InvalidArgumentError("run this on one of the cluster's first three machines")
@@ -222,9 +216,17 @@ def is_rebuilding() -> bool:
     return bool((cluster := state.load().cluster) and cluster.rebuilding)
 
 
-def _check_system() -> None:
+def check_system() -> None:
     if os.geteuid() != 0 or not Path("/run/systemd/system").is_dir():
-        raise ConfigError("setup must run as root, on a machine with systemd")
+        raise ConfigError("this command must run as root, on a machine with systemd")
+
+
+def check_machine(*, is_resumable: bool = False) -> None:
+    """For a request that would otherwise found a cluster."""
+    check_system()
+    machine = state.load().machine
+    if not (is_resumable and machine and machine.pending):
+        state.finished_machine()
 
 
 @contextlib.contextmanager
@@ -255,7 +257,7 @@ def _converge(planner: Planner, actions: Actions, confirm: Callable[[str], None]
                 elif time.monotonic() > deadline:
                     raise DeadlineError(
                         f"the setup of {step.arguments[0]} has not finished",
-                        hint="run `copygate setup` there; if that machine is lost, use --replace",
+                        hint=f"run `copygate setup` there; {if_lost(str(step.arguments[0]))}",
                     )
                 step.run(actions)
                 if step.replans:

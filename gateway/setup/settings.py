@@ -5,8 +5,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from typing import Any
 
 import tomlkit
+from tomlkit.items import Table
 
 from gateway.setup.model import Tables
 
@@ -21,8 +23,18 @@ def with_settings(text: str, changes: Tables) -> str:
             if value is None:
                 del document.setdefault(table)[key]
             else:
-                document.setdefault(table, {})[key] = value
+                _set(document.setdefault(table, {}), key, value)
     return tomlkit.dumps(document)
+
+
+def _set(table: Any, key: str, value: object) -> None:
+    """A new key goes above the table's last comments, which can introduce the next table."""
+    body = table.value.body if isinstance(table, Table) else []
+    trailing: list[Any] = []
+    while body and body[-1][0] is None and body[-1][1].as_string():  # "" is a deleted key
+        trailing.insert(0, body.pop())
+    table[key] = value
+    body += trailing
 
 
 def are_lost(applied: Tables, found: Tables) -> bool:

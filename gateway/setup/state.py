@@ -15,7 +15,17 @@ from gateway.base.session import Session
 from gateway.errors import ConfigError, ProtocolError
 from gateway.proto import security_pb2 as sec
 from gateway.security import identity
-from gateway.setup.model import DATA, Applied, Cluster, Disk, Machine, Secrets, Server
+from gateway.setup.model import (
+    DATA,
+    Applied,
+    Cluster,
+    Disk,
+    Machine,
+    Pending,
+    Secrets,
+    Server,
+    Stage,
+)
 
 DIRECTORY = Path("/var/lib/copygate-setup")
 MACHINE, APPLIED, CLUSTER, SEEDS = "machine.json", "applied.json", "cluster.json", "joined.json"
@@ -57,7 +67,7 @@ def load() -> Local:
         disks = tuple(Disk(**one) for one in machine["disks"])
         keys = ("replaced_disks", "backups", "given_up_by")
         lists = {key: tuple(machine.get(key, ())) for key in keys}
-        machine = _known(Machine, machine | lists | {"disks": disks})
+        machine = _known(Machine, machine | lists | _operation(machine) | {"disks": disks})
     return Local(
         machine,
         Applied(tuple(applied["units"]), applied["settings"]) if applied else Applied(),
@@ -66,8 +76,17 @@ def load() -> Local:
     )
 
 
+def _operation(stored: dict[str, Any]) -> dict[str, Any]:
+    """A new address is stored as a part of `pending`."""
+    pending, address = stored.get("pending", ""), ""
+    if pending.startswith(Pending.SET_ADDRESS):
+        pending, address = pending.split()
+    stage = Stage(stored.get("stage", 0))
+    return {"pending": Pending(pending), "stage": stage, "moves_to": address}
+
+
 def finished_machine() -> Machine:
-    if (machine := load().machine) is None or not machine.is_done or machine.pending:
+    if (machine := load().machine) is None or not machine.is_done:
         raise ConfigError(
             "this needs a machine that `copygate setup` has set up completely",
             hint="see `copygate setup`, or `copygate manual reference/cluster-by-hand`",
@@ -77,7 +96,10 @@ def finished_machine() -> Machine:
 
 
 def save(name: str, value: Machine | Applied | Cluster | list[str]) -> None:
-    data = json.dumps(value if isinstance(value, list) else asdict(value), indent=2)
+    stored: Any = value if isinstance(value, list) else asdict(value)
+    if isinstance(value, Machine):
+        stored["pending"] = f"{value.pending} {stored.pop('moves_to')}".strip()
+    data = json.dumps(stored, indent=2)
     identity.replace_file(DIRECTORY / name, f"{data}\n".encode(), 0o600)
 
 

@@ -28,21 +28,22 @@ def _of_exports(status: Status) -> Iterator[tuple[str, str]]:
     yield from ((one.what, one.hint) for one in problems if one.code == "path_lost")
 
 
-def _returns(cluster: Cluster, status: Status) -> Iterator[str]:
-    """For each former server whose disks the cluster still counts on."""
+def missing_servers(cluster: Cluster, status: Status) -> Iterator[str]:
+    """With a line for each former server whose disks the cluster still counts on."""
+    yield "  there are fewer than three servers; to add one: copygate machine token"
     for name in sorted({one.name for one in cluster.former}):
         if cluster.named(name) or cluster.has_given_up_disks(name):
             continue
         kept = [one for one in status.chunkservers if one.server == name and not one.retiring]
         if disks := " ".join(f"--disk {one.data.removesuffix('/copygate')}" for one in kept):
-            yield f"  on the reinstalled {name}: copygate setup --join --replace {name} {disks}"
+            yield f"  on the reinstalled {name}: copygate machine replace {name} {disks}"
 
 
 def describe(cluster: Cluster, status: Status | None) -> list[str]:
     if cluster.rebuilding:
         return [
             "The rebuild is unfinished. When all machines with data disks have joined, run on "
-            f"{cluster.servers[0].name}: copygate setup --rebuild"
+            f"{cluster.servers[0].name}: copygate recover from-disks --finish"
         ]
     if status is None:
         return ["No metadata server answers. Start the other machines, and see `copygate status`."]
@@ -59,10 +60,7 @@ def describe(cluster: Cluster, status: Status | None) -> list[str]:
         lines += [f"  {fault}" for fault in status.faults]
         lines += etcd_problems(cluster, status)
         if len(cluster.servers) < SERVERS:
-            lines.append(
-                "  there are fewer than three servers; to add one: copygate setup --new-token"
-            )
-            lines += _returns(cluster, status)
+            lines += missing_servers(cluster, status)
     else:
         first = cluster.servers[0].name
         lines = [
@@ -87,7 +85,8 @@ def etcd_problems(cluster: Cluster, status: Status) -> list[str]:
     """The status does not list a server that etcd has no member for."""
     working = {one.address for one in status.etcd if not one.problem}
     return [
-        f"  etcd does not answer on {one.name}; if it has lost its data, run there: copygate setup"
+        f"  etcd does not answer on {one.name}; if it has lost its data, run there: "
+        "copygate recover etcd"
         for one in cluster.servers
         if cluster.has_own_etcd and one.etcd_url not in working
     ]

@@ -36,6 +36,24 @@ class Damage:
     """The volumes with chunks of which no replica is left."""
 
 
+@dataclass(frozen=True, slots=True)
+class Peers:
+    """The names of other servers."""
+
+    silent: tuple[str, ...] = ()
+    """They accept no connection."""
+    with_quorum: tuple[str, ...] = ()
+    """Their member of etcd has a leader."""
+
+
+def peers(servers: Sequence[Server]) -> Peers:
+    answering = running(servers)
+    return Peers(
+        tuple(one.name for one in servers if one.name not in answering),
+        tuple(one.name for one in servers if one.name in answering and etcd_members(one)),
+    )
+
+
 def damage(txn: Transaction, machines: Collection[str]) -> Damage:
     disks = {
         one.id for one in chunkservers.scan(txn) if one.server in machines and not one.forgotten

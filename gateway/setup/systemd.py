@@ -14,7 +14,7 @@ START_S = 900
 
 def systemctl(*words: str) -> str:
     """The last word is a unit, if the command takes any."""
-    hint = f"see `journalctl -u {words[-1]}`, then run `copygate setup` again"
+    hint = f"see `journalctl -u {words[-1]}`, then repeat the command"
     try:
         done = subprocess.run(
             ["systemctl", *words], capture_output=True, text=True, check=False, timeout=START_S

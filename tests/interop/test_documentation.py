@@ -35,12 +35,16 @@ ELSEWHERE = {
     "copygate volume move": "tests/cluster/test_volume_move.py",
     "copygate retire": "tests/cluster/test_replicas.py",
     **dict.fromkeys(
-        ("mount /mnt/d1", "copygate setup --replace-disk", "copygate setup --remove-disk"),
+        ("mount /mnt/d1", "copygate disk replace", "copygate disk remove"),
         "tests/systemd/test_daily_work.py",
     ),
     "copygate rejoin": "tests/cluster/test_old_folder.py",
     **dict.fromkeys(
         ("node1# copygate setup", "node2# copygate setup"), "tests/systemd/test_setup.py"
+    ),
+    **dict.fromkeys(
+        (f"node{n}# copygate {word}" for n in (1, 2) for word in ("machine", "recover")),
+        "tests/systemd/test_lost_servers.py",
     ),
     "copygate mds --data /srv/mds restore": "tests/cluster/test_mds_restored.py",
     "copygate mds recover": "tests/cluster/test_mds_restored.py",

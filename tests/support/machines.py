@@ -21,6 +21,7 @@ from pathlib import Path
 
 from compat.releases import RELEASES
 
+from support.advice import commands_in
 from support.tools import ROOT, run
 from support.waiting import LIMIT_S, wait_until
 
@@ -284,6 +285,18 @@ class Machine:
             flush=True,
         )
         return json.loads(done.stdout)
+
+    def follow(self, advice, words, *extra, stdin="", **placeholders):
+        """Runs the first command of a message that begins with these words."""
+        found = [one for one in commands_in(advice) if f"{one}$".startswith(words)]
+        assert found, advice
+        return self.copygate(
+            " ".join([*(placeholders.get(w, w) for w in found[0].split()), *extra]), stdin
+        )
+
+    def advice(self):
+        """The steps of `copygate recover`, one on each line."""
+        return "\n".join(self.copygate("recover")["next"])
 
     def refusal(self, words, stdin=""):
         done = self.run(f"copygate {words}", stdin, check=False)

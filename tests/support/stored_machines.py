@@ -28,7 +28,10 @@ tar --sparse -cf /shared/$(cat /etc/hostname).tar *
 _LONG_LIFETIMES = """
 import datetime
 from gateway.mds.security import authority
-from gateway.setup.etcd import client as etcd
+try:
+    from gateway.setup.etcd import client as etcd
+except ImportError:  # release 0.6.0
+    from gateway.setup import etcd
 authority.LIFETIME_S = authority.LIFETIME_MAX_S
 etcd.LIFETIME = datetime.timedelta(seconds=authority.LIFETIME_MAX_S)
 """

@@ -124,18 +124,19 @@ def upgrade(network, machines):
 
     four.run("systemctl stop copygate-chunkserver@disk2")
     wait_until(lambda: not one.status()["ready"], interval=1)
-    assert "degraded" in one.refusal("setup --restart")
+    advice = one.refusal("machine restart")
+    assert "degraded" in advice
     four.run("systemctl start copygate-chunkserver@disk2")
     one.await_health()
-    assert "copygate-mds" in one.copygate("setup --restart --dry-run")["steps"][0]
+    assert "copygate-mds" in one.follow(advice, "machine restart", "--dry-run")["steps"][0]
     assert restarts(one).get("mds", [0])[0] < began_us
 
     for machine in (four, one):
-        assert "copygate-setup" in machine.copygate("setup --restart")["steps"][-1]
+        assert "copygate-setup" in machine.copygate("machine restart")["steps"][-1]
     assert [unit for unit, span in restarts(one).items() if span[0] > began_us] == ["mds"]
     if network.packages:
         each((two, three), lambda machine: machine.upgrade())
-    each((two, three), lambda machine: machine.copygate("setup --restart"))
+    each((two, three), lambda machine: machine.copygate("machine restart"))
     for machine in machines:
         pending = "test -e /var/lib/copygate-setup/restart-deferred"
         wait_until(lambda: not machine.succeeds(pending), "the restarts", interval=5, limits=15)  # noqa: B023
@@ -152,7 +153,7 @@ def upgrade(network, machines):
         assert (machine["can_switch_off"], machine["needs_restart"]) == (True, False), machine
         assert "," not in machine["version"]
     assert not any(
-        done["changed"] for done in each(machines, lambda m: m.copygate("setup --restart"))
+        done["changed"] for done in each(machines, lambda m: m.copygate("machine restart"))
     )
     assert len(one.copygate("volume list")) == 3  # with the directory of the file systems
 
@@ -193,13 +194,13 @@ def replace_failing_disk(admin, machine):
     machine.run("systemctl start copygate-disk-health; rm /usr/local/sbin/*")
     warning = f"the disk at /mnt/d1 on {machine.name} (Hitachi"
     assert warning in " ".join(admin.status()["warnings"])
-    assert smart.FAILING_SERIAL in machine.refusal("setup --replace-disk /mnt/d1")
+    assert smart.FAILING_SERIAL in machine.refusal("disk replace /mnt/d1")
 
     before = disks(admin, machine)
     exchange(machine, "/mnt/d1")
-    assert len(machine.copygate("setup --replace-disk /mnt/d1 --dry-run")["steps"]) == 5
+    assert len(machine.copygate("disk replace /mnt/d1 --dry-run")["steps"]) == 5
     assert not machine.run("ls -A /mnt/d1").stdout
-    count, done = step_by_step(machine, "setup --replace-disk /mnt/d1")
+    count, done = step_by_step(machine, "disk replace /mnt/d1")
     assert (count >= 4, done.returncode) == (True, 0), done.stderr
     after = disks(admin, machine)
     assert (len(after), len(after.keys() & before.keys())) == (DISKS, DISKS - 1)
@@ -216,28 +217,29 @@ def replace_dead_disk(admin, machine):
     """)
 
     def advice():
-        return re.search(r"copygate (setup --replace-disk \S+)", " ".join(admin.status()["next"]))
+        return re.search(r"copygate (disk replace \S+)", admin.advice())
 
-    command = wait_until(advice, "the advice", interval=1)[1]
+    steps, command = wait_until(advice, "the advice", interval=1).group(0, 1)
     assert "no disk is mounted" in machine.refusal(command)
     assert sum(one["can_switch_off"] for one in admin.copygate("machine list")) <= 2
     machine.run("mount -t tmpfs none /mnt/d2")
     exchange(machine, "/mnt/d2")
     wait_until(lambda: len(disks(admin, machine)) > DISKS, "the new chunkserver", interval=2)
-    assert machine.copygate(command)["survives_machine_loss"]
+    assert machine.follow(steps, "disk replace")["survives_machine_loss"]
     assert not machine.copygate(command)["changed"]
     assert len(disks(admin, machine)) == DISKS
 
 
 def remove_and_add_disk(admin, machine):
-    count, done = step_by_step(machine, "setup --remove-disk /mnt/d1")
+    count, done = step_by_step(machine, "disk remove /mnt/d1")
     assert (count >= 4, "not a data disk" in done.stderr) == (True, True), done.stderr
     assert len(disks(admin, machine)) == DISKS - 1
     machine.run("systemctl restart copygate-setup")
     assert not machine.copygate("setup")["changed"]
     assert not machine.succeeds("systemctl is-enabled copygate-chunkserver@disk1")
     machine.add_disk("/mnt/d4")
-    assert machine.copygate("setup --disk /mnt/d4")["survives_machine_loss"]
+    advice = machine.refusal("setup --adopt")
+    assert machine.follow(advice, "disk add", "/mnt/d4")["survives_machine_loss"]
     wait_until(lambda: len(disks(admin, machine)) == DISKS, "the new disk", interval=1)
 
 

@@ -64,11 +64,12 @@ def disk_ids(machine):
 
 
 def lose_one_etcd(machine):
-    [rejoin] = manual("etcd's directory on one server")
+    [rejoin] = manual("etcd's directory")
     machine.run(f"{LOSE_ETCD}; systemctl start copygate-etcd")
     assert machine.copygate(f"{rejoin} --dry-run")["steps"] == ["join etcd again"]
-    assert machine.copygate(rejoin)["survives_machine_loss"]
+    assert machine.follow(machine.advice(), "recover etcd")["survives_machine_loss"]
     assert not machine.copygate(rejoin)["changed"]
+    assert machine.run("copygate recover").stdout == "Nothing is lost.\n"
 
 
 def lose_system_disk(network, old, other, load):
@@ -93,11 +94,13 @@ def lose_system_disk(network, old, other, load):
 
 
 def lose_all_etcd(machines):
-    rebuild, rejoin = manual("etcd's directory on most servers")
+    [rejoin] = manual("etcd's directory")
     for one in machines:
         one.run(LOSE_ETCD)
-    assert "--rebuild" in machines[0].refusal("setup")
-    assert not machines[0].copygate(f"{rebuild} --yes")["survives_machine_loss"]
+    assert rejoin in machines[0].refusal("setup")
+    assert not machines[0].follow(machines[0].advice(), "recover etcd", "--yes")[
+        "survives_machine_loss"
+    ]
     machines[1].copygate(rejoin)
     assert machines[2].copygate(rejoin)["survives_machine_loss"]
 
@@ -126,14 +129,13 @@ def bring_back(survivor, lost, load):
 
     def has_withdrawn(one):
         assert not one.succeeds(f"timeout 5 qemu-io -f raw -r -c 'read -P 2 0 4k' {URI}")
-        return not one.succeeds("pgrep -u copygate") and "--reset" in one.refusal("status")
+        return not one.succeeds("pgrep -u copygate") and "machine reset" in one.refusal("status")
 
     wait_until(lambda: all([*map(has_withdrawn, lost)]), "the end of their services", limits=2)
     load.check()
-    token = survivor.copygate("setup --new-token")["token"]
+    token = survivor.follow(survivor.advice(), "machine token")["token"]
     for one in lost:
-        assert "setup --reset" in one.refusal(JOIN, token)
-        one.copygate("setup --reset --yes")
+        one.follow(one.refusal(JOIN, token), "machine reset", "--yes")
         assert "not empty" in one.refusal(JOIN, token)
         one.run("rm -r /mnt/d*/copygate")
         joined = one.copygate(JOIN, token)

@@ -5,6 +5,7 @@ import re
 
 import pytest
 from support.machine_recovery import DISKS, SETUP, guest, manual, reinstall
+from support.machines import disk_options
 from support.stored_machines import SMALL_LOG, each
 from support.waiting import LIMIT_S, wait_until
 
@@ -23,9 +24,10 @@ def prepared(machines):
 
 def deploy(network, *numbers, setup=SETUP):
     first, *others = machines = prepared(network.add(*numbers, disks=DISKS))
-    token = first.copygate(setup)["token"]
+    printed = first.run(f"copygate {setup}").stdout
+    disks = setup.removeprefix("setup --disk ")
     for one in others:
-        one.copygate(f"{setup} --join", token)
+        one.follow(printed, "setup --join", stdin=printed.split()[-1], DIRECTORY=disks)
     first.copygate("volume create guest 1G")
     guest(first, "write", 1)
     return machines
@@ -40,11 +42,6 @@ def answer(machine, words, text):
     return done
 
 
-def commands(text):
-    """The arguments of each command that a message quotes."""
-    return re.findall(r"`copygate ([^`]*)`", " ".join(text.split()))
-
-
 def test_servers_that_were_only_unreachable_get_their_data_back(network):
     give_up = manual("Two servers")[1]
     resume, new_token, replace = manual("Return to the servers that were given up")
@@ -54,6 +51,7 @@ def test_servers_that_were_only_unreachable_get_their_data_back(network):
         network.shell("ip link set port1 down")
         guest(two, "write", 2)
         assert "link" in one.refusal(f"{give_up} --yes")
+        assert give_up not in one.advice()
 
         network.shell("ip link set port1 nomaster up")  # a fault of the switch
         wrong = answer(one, give_up, "yes")
@@ -69,12 +67,12 @@ def test_servers_that_were_only_unreachable_get_their_data_back(network):
             stopped = "grep -qz 'given_up_by.: .\\s*.node1' /var/lib/copygate-setup/machine.json"
             wait_until(lambda: old.succeeds(stopped), "the stop", interval=1, limits=2)  # noqa: B023
             assert not old.succeeds("pgrep -u copygate")
-        assert resume in commands(two.refusal("status"))
+        assert resume in two.refusal("status")
         assert "turn node1 off" in two.refusal(f"{resume} --yes")
 
         [one] = prepared(reinstall(network, one))
         assert "--yes" in two.refusal(resume)
-        each(majority, lambda old: old.copygate(f"{resume} --yes"))
+        each(majority, lambda old: old.follow(old.advice(), "recover old-servers", "--yes"))
         guest(two, "read", 2)
         guest(two, "read", 4, first=512)
 
@@ -89,11 +87,13 @@ def test_servers_that_were_only_unreachable_get_their_data_back(network):
 def lose_two_system_disks(network, one, *lost):
     [keep] = manual("Two system disks")
     lost = prepared(reinstall(network, *lost))
-    summary = "\n".join(one.copygate(f"{keep} --yes")["summary"])
-    token = one.copygate("setup --new-token")["token"]
+    advice = one.advice()
+    assert keep in advice
+    summary = "\n".join(one.follow(advice, "recover last-server", "--yes")["summary"])
+    token = one.copygate("machine token")["token"]
     for machine in lost:
-        [rejoin] = re.findall(f"reinstalled {machine.name}: copygate (.*)", summary)
-        joined = machine.copygate(rejoin, token)
+        [line] = re.findall(f"reinstalled {machine.name}: .*", summary)
+        joined = machine.follow(line, "machine replace", stdin=token)
         guest(machine, "read", 1)
     assert joined["survives_machine_loss"]
     return lost
@@ -101,30 +101,29 @@ def lose_two_system_disks(network, one, *lost):
 
 def rebuild_beside_living_servers(network, old, living):
     [new] = prepared(reinstall(network, old))
-    new.copygate(f"{SETUP} --rebuild --yes")
-    waiting = new.run("timeout 25 copygate setup --rebuild", check=False)
-    assert "setup --reset" in waiting.stderr
-    new.copygate("setup --reset --yes")
-    replace = f"setup --join --replace {new.name} --disk /mnt/d1"
-    assert "/mnt/d2" in new.refusal(replace, living.copygate("setup --new-token")["token"])
-    token = living.copygate("setup --new-token")["token"]
-    assert new.copygate(f"{replace} --disk /mnt/d2", token)["survives_machine_loss"]
+    new.follow(new.advice(), "recover from-disks", "--yes")
+    waiting = new.run("timeout 25 copygate recover from-disks --finish", check=False)
+    new.follow(waiting.stderr, "machine reset", "--yes")
+    replace = f"machine replace {new.name} --disk /mnt/d1"
+    assert "/mnt/d2" in new.refusal(replace, living.copygate("machine token")["token"])
+    token = living.copygate("machine token")["token"]
+    assert new.follow(new.advice(), "machine replace", stdin=token)["survives_machine_loss"]
     return new
 
 
 def rebuild_without_a_disk(network, machines):
     """Two of three replicas suffice to finish."""
     one, two, three = prepared(reinstall(network, *machines))
-    printed = one.run(f"copygate {SETUP} --rebuild --yes").stdout
+    printed = one.run(f"copygate recover from-disks {disk_options(DISKS)} --yes").stdout
     token = printed.split()[-1]
     assert "web page" not in printed
-    [join] = (line.replace("DIRECTORY", "/mnt/d1") for line in commands(printed))
-    two.copygate(f"{join} --disk /mnt/d2", token)
-    three.copygate(join, token)
-    one.copygate("setup --rebuild")
+    join = {"stdin": token, "DIRECTORY": "/mnt/d1"}
+    two.follow(printed, "recover from-disks --join", "--disk /mnt/d2", **join)
+    three.follow(printed, "recover from-disks --join", **join)
+    one.follow(printed, "recover from-disks --finish")
     wait_until(lambda: three.succeeds("systemctl is-active copygate-web"), interval=1)
-    assert "add --rebuild" in three.refusal("setup --disk /mnt/d2")
-    assert three.copygate("setup --disk /mnt/d2 --rebuild")["survives_machine_loss"]
+    advice = three.refusal("disk add /mnt/d2")
+    assert three.follow(advice, "recover from-disks", "--disk /mnt/d2")["survives_machine_loss"]
     return one, two, three
 
 
@@ -140,23 +139,23 @@ def test_reinstalled_servers_keep_their_replicas_despite_mistakes(network):
 
 
 def test_rebuild_takes_a_forgotten_disk_and_can_be_abandoned(network):
-    first = "setup --rebuild --disk /mnt/d1 --yes"
+    first = "recover from-disks --disk /mnt/d1 --yes"
     with network:
         [one] = prepared(reinstall(network, *deploy(network, 1)))
-        assert "--rebuild" in one.refusal(SETUP)
+        assert "/mnt/d2" in one.follow(one.refusal(SETUP), "recover$")["problems"][0]
         one.copygate(first)
-        assert "--yes" in one.refusal("setup --reset")
-        one.copygate("setup --reset --yes")
+        assert "--yes" in one.refusal("machine reset")
+        one.copygate("machine reset --yes")
         one.copygate(first)
-        waiting = one.run("timeout 25 copygate setup --rebuild", check=False)
+        waiting = one.run("timeout 25 copygate recover from-disks --finish", check=False)
         assert waiting.returncode == 124
-        [add] = re.findall("copygate (setup [^;]*)DIRECTORY", waiting.stderr)
+        [add] = re.findall("copygate (recover [^;]*)DIRECTORY", waiting.stderr)
         assert "mount" in one.refusal(f"{add} /mnt")
         one.copygate(f"{add} /mnt/d2")
-        one.copygate("setup --rebuild")
+        one.copygate("recover from-disks --finish")
         guest(one, "read", 1)
         assert "--backup-target" in one.status()["warnings"][0]
-        assert "--replace" not in one.refusal("setup --reset --yes")
+        assert "machine replace" not in one.refusal("machine reset --yes")
 
 
 def test_forgotten_machine_joins_a_finished_rebuild(network):
@@ -165,8 +164,11 @@ def test_forgotten_machine_joins_a_finished_rebuild(network):
         one, two, three = prepared(reinstall(network, *deploy(network, 1, 2, 3, setup=setup)))
         token = one.copygate(f"{setup} --rebuild --yes")["token"]
         two.copygate(f"{setup} --rebuild --join", token)
-        one.copygate("setup --rebuild")
-        assert "--rebuild --join" in three.refusal(f"{setup} --join", token)
-        assert three.copygate(f"{setup} --rebuild --join", token)["survives_machine_loss"]
+        one.copygate("recover from-disks --finish")
+        assert "copygate recover" in three.refusal(f"{setup} --join", token)
+        advice = three.advice()
+        assert three.follow(advice, "recover from-disks", "--join", stdin=token)[
+            "survives_machine_loss"
+        ]
         one.cut()
         guest(three, "read", 1)

@@ -244,8 +244,8 @@ def test_life_of_a_cluster(network):
             assert len(three.status()["chunkservers"]) == 3 * DISKS
 
             print("loss of node1", flush=True)
-            token = two.copygate("setup --new-token")["token"]
-            assert "quorum" in two.refusal("setup --remove node1")
+            token = two.copygate("machine token")["token"]
+            assert "quorum" in two.refusal("machine remove node1")
             run_job("report", *machines, *machines)
             one.cut()
             mailbox.take()
@@ -259,7 +259,7 @@ def test_life_of_a_cluster(network):
             assert len(two.copygate("backup list /mnt/backups")) == 2
 
             [new] = network.add(1)
-            assert "--replace" in new.refusal(JOIN, token)
+            assert "machine replace node1" in new.refusal(JOIN, token)
             assert new.copygate(f"{JOIN} --replace node1")["survives_machine_loss"]
             assert len(new.status()["chunkservers"]) == 3 * DISKS
             two.cut()
@@ -271,13 +271,13 @@ def test_life_of_a_cluster(network):
 
             print("a fourth machine comes and goes", flush=True)
             [four] = network.add(4)
-            four.copygate(JOIN, new.copygate("setup --new-token")["token"])
+            four.copygate(JOIN, new.copygate("machine token")["token"])
             assert not four.succeeds("test -e /etc/copygate/etcd -o -e /root/.config/copygate")
             assert not four.succeeds("grep -r 'PRIVATE KEY' /var/lib/copygate-setup")
             four.add_disk("/mnt/d4")
-            four.copygate("setup --disk /mnt/d4")
+            four.copygate("disk add /mnt/d4")
             assert len(new.status()["chunkservers"]) == 4 * DISKS + 1
-            assert new.copygate("setup --remove node4")["survives_machine_loss"]
+            assert new.copygate("machine remove node4")["survives_machine_loss"]
             names = {user["name"] for user in new.copygate("user list")}
             assert names == {f"{kind}node{n}" for kind in ("", "admin@") for n in (1, 2, 3)}
             load.check()
@@ -314,7 +314,7 @@ def test_setup_resumes_after_a_kill_after_each_step(network):
 
         offsets = itertools.count()
         assert step_by_step(one, SETUP) > 10
-        token = one.copygate("setup --new-token")["token"]
+        token = one.copygate("machine token")["token"]
         one.copygate("volume create new 50G")
         with export(network, one) as load:
             assert step_by_step(two, JOIN, token) > 10
@@ -408,7 +408,7 @@ def test_second_machine_is_no_risk_and_can_be_removed(network):
             load.check()
         boot(two)
         one.await_health()
-        one.copygate("setup --remove node2")
+        one.copygate("machine remove node2")
         wait_until(lambda: not two.succeeds("pgrep -u copygate"), "the end of its services")
         one.await_health()
         assert len(one.status()["etcd"]) == 1

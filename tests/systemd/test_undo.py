@@ -25,7 +25,7 @@ pytestmark = pytest.mark.timeout(45 * LIMIT_S)
 
 SETUP = f"setup {disk_options(2)}"
 JOIN = f"{SETUP} --join"
-RESET = "setup --reset --yes"
+RESET = "machine reset --yes"
 URI = "'nbd+unix:///guest?socket=/run/copygate/nbd.sock'"
 SMTP_FILE = "/root/smtp-password"
 SET_KEYS = """/opt/copygate/bin/python -c '
@@ -120,8 +120,10 @@ def mail_server(network):
 
 def forget_to_join(two, token):
     clean = traces(two)
+    for change in ("disk add /mnt/d1", f"machine set-address {two.address}"):
+        assert "has set up" in two.refusal(change)
     two.copygate(SETUP)
-    assert "setup --reset" in two.refusal(JOIN, token)
+    assert "machine reset" in two.refusal(JOIN, token)
     two.copygate("volume create guest 1G")
     two.run(f"qemu-io -f raw -c 'write -P 3 0 64k' {URI}")
 
@@ -143,15 +145,14 @@ def forget_to_join(two, token):
     assert "--yes" in two.refusal(reset)
     assert two.status()["healthy"]
     interrupt(two, RESET, "stop", "erase")
-    assert "setup --reset" in two.refusal(SETUP)
-    two.copygate(RESET)
+    two.follow(two.refusal(SETUP), "machine reset", "--yes")
     assert traces(two) == clean
     assert not two.copygate(RESET)["changed"]
 
 
 def undo_joins(one, two, three):
     def token():
-        return one.copygate("setup --new-token")["token"]
+        return one.copygate("machine token")["token"]
 
     before, clean = users(one), traces(three)
     three.run("hostname node1")
@@ -163,7 +164,7 @@ def undo_joins(one, two, three):
     assert "has etcd 3.3" in three.refusal(JOIN, token())
     three.run("mv /usr/bin/etcd.real /usr/bin/etcd")
     interrupt(three, JOIN, "join", stdin=token())
-    assert "setup --reset" in three.refusal(SETUP)
+    assert "machine reset" in three.refusal(SETUP)
     three.copygate(RESET)
     assert (users(one), traces(three)) == (before, clean)
 
@@ -188,7 +189,7 @@ def change_addresses(load, one, two, three, four):
         machine.run(portal.replace("node1", machine.name).replace("10.0.0.21", machine.address))
         load.portals[machine.number - 1] = f"{machine.address}:3260"
 
-    assert "not an address" in one.refusal("setup --address 10.0.0.21")
+    assert "not an address" in one.refusal("machine set-address 10.0.0.21")
     set_address(one, "10.0.0.21")
     assert not one.copygate(f"{move(one)} --dry-run")["changed"]
     interrupt(one, move(one), "store")
@@ -197,7 +198,7 @@ def change_addresses(load, one, two, three, four):
     assert move(one) in one.refusal("setup")
     load.check()
     interrupt(one, move(one), "move_member")
-    one.copygate(move(one))
+    one.follow(one.advice(), "machine set-address")
     change_portal(one)
     one.await_health()
     assert not one.copygate(move(one))["changed"]
@@ -277,12 +278,12 @@ def replace_secrets(load, one, two, three, four):
     three.run(reads_etcd.format("/root/old-etcd"))
     three.run("copygate --identity /root/old volume list")
 
-    old_token = one.copygate("setup --new-token")["token"]
+    old_token = one.copygate("machine token")["token"]
     assert "--yes" in two.refusal(words(first))
     first = f"{words(first)} --yes"
     assert two.copygate(f"{first} --dry-run")["losses"]
     interrupt(two, first, "isolate", "certify", "replace_authority")
-    token = two.copygate(first)["token"]
+    token = two.follow(two.advice(), "cluster replace-secrets", "--yes")["token"]
     assert "--join" in one.refusal(first)
     further = words(further)
     interrupt(four, further, "enrol", stdin=token)
@@ -323,7 +324,7 @@ def replace_secrets(load, one, two, three, four):
 
 
 def start_service(network, one, two, three, four):
-    four.copygate(JOIN, one.copygate("setup --new-token")["token"])
+    four.copygate(JOIN, one.copygate("machine token")["token"])
     one.copygate("fs create shared")
     for name in ("vol1", "guest"):
         one.copygate(f"volume create {name} 1G")
@@ -344,7 +345,7 @@ def start_service(network, one, two, three, four):
 
 
 def dissolve(one, two, three, four):
-    assert "--remove node4" in four.refusal(RESET)
+    assert "machine remove node4" in four.refusal(RESET)
     assert "holds data" in three.refusal(RESET)
     for name in ("vol1", "guest"):
         one.copygate(f"iscsi unexport {name}")
@@ -352,8 +353,8 @@ def dissolve(one, two, three, four):
     for name in ("vol1", "guest", "later", "last"):
         delete = f"copygate volume delete {name} --permanent"
         wait_until(lambda: one.succeeds(delete), "its clients", interval=1)  # noqa: B023
-    wait_until(lambda: "--remove node4" in one.refusal(RESET), "the deletions", interval=2)
-    one.copygate("setup --remove node4")
+    wait_until(lambda: "machine remove node4" in one.refusal(RESET), "the deletions", interval=2)
+    one.follow(one.refusal(RESET), "machine remove")
     for machine in (one, two, three):
         wait_until(lambda: machine.succeeds(f"copygate {RESET} --dry-run"), interval=2)  # noqa: B023
         machine.copygate(RESET)

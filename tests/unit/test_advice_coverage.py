@@ -102,10 +102,11 @@ TESTS = {
 """By module, function and command: a file of tests/cluster, and how the test's name begins."""
 
 NOT_RUN = {
-    "advice._disks: setup --replace-disk {}": "tests/systemd/test_daily_work.py runs it",
-    "advice._metadata: setup": "it needs a server from setup, as in tests/systemd",
-    "outages.remedy: setup --new-token": "it needs a server from setup, as in tests/systemd",
-    "outages.remedy: setup --join --replace {} --disk {}": "it runs on a new machine",
+    "advice._disks: disk replace {}": "tests/systemd/test_daily_work.py runs it",
+    "advice._metadata: recover etcd": "tests/systemd/test_lost_servers.py runs it",
+    "outages.remedy: machine token": "it needs a server from setup, as in tests/systemd",
+    "outages.remedy: machine replace {} --disk {}": "it runs on a new machine",
+    "status._with_lost_schedule: setup --backup-target TARGET": "it needs a rebuilt cluster",
     "age.why: mds recover": "it is the alternative to starting the chunkservers that it names",
     "age.tell: mds recover": "tests/unit/mds/test_mds_recover_absent.py has this state",
     "age.tell: mds recover #2": "tests/unit/mds/test_mds_recover.py has this state",
@@ -117,6 +118,20 @@ NOT_RUN = {
     "unfinished.rewrite_remedy: replicate": "it runs in another cluster",
 }
 """These are not run from the text of the status, for these reasons."""
+
+SETUP_SOURCES = ("setup/**/*.py", "cli/setup_operations.py")
+"""tests/systemd runs their commands with `Machine.follow`."""
+SETUP_NOT_RUN = {
+    "disk remove": "test_daily_work.py runs it, killed after each step",
+    "export": "it only saves a volume before a reset",
+    "fs check": "test_lost_servers.py runs it after a rebuild",
+    "fs take-over": "it needs a file system outside the cluster; see ownership.hint_for above",
+    "iscsi unexport": "test_floating.py takes it from the refusal, with its own pattern",
+    "retire": "it needs more than three machines; see advice._disks above",
+    "user delete": "only a reset without a metadata server prints it",
+    "user set": "only a move without an administrator prints it",
+    "web login": "test_web_page.py runs it",
+}
 
 SHOWING = re.compile(
     r"status( --json)?|replicas|manual .*|cluster (check|operators)|\w+ (list|info|show)\b.*"
@@ -141,14 +156,15 @@ def texts(node):
 
 
 @functools.cache
-def advice():
+def advice(sources=SOURCES):
     """Each command by the name of its place. The second in one function ends in #2."""
     found, seen = {}, Counter()
-    for path in (path for pattern in SOURCES for path in (ROOT / "gateway").glob(pattern)):
+    for path in (path for pattern in sources for path in (ROOT / "gateway").glob(pattern)):
         for top in ast.parse(path.read_text()).body:
             for node in top.body if isinstance(top, ast.ClassDef) else [top]:
                 strings = list(texts(node))
-                assert "copygate" not in strings, "write the command as one string"
+                is_directory = "setup" in path.parts[-3:]  # of a data disk
+                assert is_directory or "copygate" not in strings, "write the command as one string"
                 for command in (one for text in strings for one in commands_in(text)):
                     place = f"{path.stem}.{getattr(node, 'name', '')}: {command}"
                     seen[place] += 1
@@ -190,11 +206,30 @@ def test_advice_to_delete_volumes_for_space_bypasses_the_recycle_bin():
                 assert "--permanent" in line, path
 
 
+def setup_advice():
+    return {line for line in advice(SETUP_SOURCES).values() if line != "{}"}
+
+
+def resolve(line):
+    """The words that name the command, and the command."""
+    command, path, words = cli, [], line.replace("{}", " ").split()
+    while isinstance(command, click.Group) and words and not words[0].startswith("--"):
+        path.append(words.pop(0))
+        command = command.get_command(click.Context(command), path[-1])
+        assert command, line
+    return " ".join(path), command
+
+
 def test_advised_commands_and_their_options_exist():
-    for line in set(advice().values()):
-        command, words = cli, line.replace("{}", " ").split()
-        while isinstance(command, click.Group) and words and not words[0].startswith("--"):
-            command = command.get_command(click.Context(command), words.pop(0))
-            assert command, line
-        options = {option for param in command.params for option in param.opts}
-        assert {word for word in words if word.startswith("--")} <= options, line
+    for line in {*advice().values(), *setup_advice()}:
+        _, command = resolve(line)
+        shown = (param for param in command.params if not getattr(param, "hidden", False))
+        options = {option for param in shown for option in param.opts}
+        assert {word for word in line.split() if word.startswith("--")} <= options, line
+
+
+def test_each_command_that_setup_or_recovery_advises_is_run_from_a_message():
+    tests = "".join(path.read_text() for path in (ROOT / "tests/systemd").glob("test_*.py"))
+    followed = {resolve(words)[0] for words in re.findall(r'\.follow\([^\n]*?, "([^"$]+)', tests)}
+    advised = {resolve(line)[0] for line in setup_advice() if not SHOWING.fullmatch(line)}
+    assert advised == followed | SETUP_NOT_RUN.keys()

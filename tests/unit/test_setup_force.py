@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""The step of `setup --only-server` that continues copysets with their surviving replica."""
+"""The step of `recover last-server` that continues copysets with their surviving replica."""
 
 import contextlib
 from types import SimpleNamespace

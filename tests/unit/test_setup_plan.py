@@ -22,7 +22,7 @@ from support.setup_facts import (
     remote,
 )
 
-from gateway.errors import ConfigError, CopygateError
+from gateway.errors import CopygateError
 from gateway.setup import layout, run, summary
 from gateway.setup.etcd import client as etcd
 from gateway.setup.model import Remote, Request, Secrets, Server
@@ -129,7 +129,7 @@ REFUSALS = {
     "no machine node7": (replace(JOIN, replace="node7"), joined(9, remote(3))),
     "node1 had": (REPLACE, joined(9, remote(3, down=[1], used=200 * GIB))),
     "no majority": (REPLACE, joined(9, remote(3, down=[1, 2]))),
-    "--new-token": (REPLACE, replace(joined(9, remote(3, down=[1])), identities={"machine"})),
+    "machine token": (REPLACE, replace(joined(9, remote(3, down=[1])), identities={"machine"})),
     "system disk": (
         Request(settings={"backup": {"target": "/mnt/d1"}}),
         replace(member(remote(3)), places=disk(mount_point="/")),
@@ -150,7 +150,7 @@ def test_unsafe_request_is_refused(word):
 def test_wrong_token_is_answered_with_the_command_for_a_new_one():
     with pytest.raises(CopygateError) as raised:
         run.checked_token("garbage")
-    assert "setup --new-token" in raised.value.hint
+    assert "machine token" in raised.value.hint
 
 
 def test_removal_drains_before_it_stops_and_revokes():
@@ -176,6 +176,10 @@ def test_etcd_certificates_are_renewed_one_after_the_other():
     [
         "",
         PACKAGED,
+        'fs = {lease = "1m"}\n',
+        'fs.lease = "1m"\nfs.data = "a"\n[mds]\n',
+        "[fs]",
+        "[fs]\r\nlease = '1m'\r\n# last",
         '# mine\n[mds]\nlisten = "a"\n[ fs ] # here\n"listen" = [\n  "b", # c\n]\nlease = "1m"\n',
         '[mds]\nx = """\n[fs]\nlisten = 1\n"""\n[fs]\nlease = "1m"',
     ],
@@ -194,6 +198,7 @@ def test_settings_return_after_the_file_was_replaced(life):
     assert finish(Request(), replaced).config == facts.config
 
 
-def test_editor_refuses_an_inline_table():
-    with pytest.raises(ConfigError):
-        with_settings('fs = {lease = "1m"}\n', {"fs": {"listen": "a"}})
+def test_editor_keeps_the_comment_of_the_next_table_with_it():
+    edited = with_settings(PACKAGED, {"mds": {"listen": "a", "etcd": "b"}})
+    assert edited == PACKAGED.replace("[mds]\n", '[mds]\nlisten = "a"\netcd = "b"\n')
+    assert with_settings(edited, {"mds": {"listen": None, "etcd": None}}) == PACKAGED

@@ -20,6 +20,7 @@ from support.setup_facts import (
 
 from gateway.errors import CopygateError
 from gateway.setup import layout, summary
+from gateway.setup.etcd import plan as etcd_plan
 from gateway.setup.etcd import repair as etcd_repair
 from gateway.setup.from_disks import plan as from_disks
 from gateway.setup.last_server import plan as last_server
@@ -27,7 +28,7 @@ from gateway.setup.model import Remote, Request
 from gateway.setup.old_servers import plan as old_servers
 from gateway.setup.plan import plan
 from gateway.setup.reset import plan as reset
-from gateway.setup.survey import Damage
+from gateway.setup.survey import Damage, Peers
 
 REPLACE = replace(JOIN, replace="node1")
 REBUILD = replace(FIRST, rebuild=True)
@@ -135,7 +136,7 @@ def test_disks_of_a_former_server_return_only_if_they_were_kept(option):
     [record] = (step.arguments[0] for step in steps if step.name == "store")
     cluster = replace(remote(3, down=[1, 2]), cluster=record, machines={"node3"})
     advice = " ".join(summary.describe(record, cluster.status))
-    assert ("--replace node1 --disk /mnt/d1" in advice) == (option == last_server.KEEPING)
+    assert ("machine replace node1 --disk /mnt/d1" in advice) == (option == last_server.KEEPING)
     if option == last_server.KEEPING:
         assert "start" in actions(REPLACE, used(joined(1, cluster)))
     else:
@@ -223,11 +224,9 @@ def test_end_of_a_rebuild_starts_the_gateways_everywhere():
     first = rebuilding()
     second = finish(replace(REBUILD, join=True), used(joining(joined(2, remote(1))), 2))
     empty = Fake(cluster="new", not_fit=None, replicas=1)
-    assert names(from_disks.plan(first, from_disks.Found(empty))) == ["recover"]
+    assert names(from_disks.plan(first, empty)) == ["recover"]
     first = replace(first, remote=Remote(second.cached))
-    [step] = from_disks.plan(
-        first, from_disks.Found(Fake(cluster="ours", not_fit=None, replicas=3))
-    )
+    [step] = from_disks.plan(first, Fake(cluster="ours", not_fit=None, replicas=3))
     record = after(first, step).cached
     assert record.revision > 1000
     second = finish(Request(), replace(second, remote=Remote(record)))
@@ -257,8 +256,8 @@ def test_forgotten_machine_joins_after_the_rebuild():
 
 
 def test_new_etcd_needs_a_confirmation_and_is_not_made_twice():
-    assert from_disks.plan(alone(), from_disks.Found())[0].loss
-    assert from_disks.plan(member(remote(3)), from_disks.Found()) == []
+    assert etcd_plan.plan(alone(), Peers())[0].loss
+    assert etcd_plan.plan(member(remote(3)), Peers()) == []
 
 
 def retired():
@@ -290,10 +289,8 @@ REFUSALS = {
     "is being rebuilt": lambda: plan(JOIN, joining(joined(2, remote(1)))),
     "not being rebuilt": lambda: plan(replace(REBUILD, join=True), used(joined(2, remote(1)))),
     "already node3": lambda: plan(REBUILD, member(remote(3))),
-    "still has its quorum": lambda: from_disks.plan(
-        alone(), from_disks.Found(with_quorum=("node1",))
-    ),
-    "newer metadata": lambda: from_disks.plan(alone(), from_disks.Found(silent=("node1",))),
+    "still has its quorum": lambda: etcd_plan.plan(alone(), Peers(with_quorum=("node1",))),
+    "newer metadata": lambda: etcd_plan.plan(alone(), Peers(silent=("node1",))),
 }
 
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""The plans of `copygate setup --restart`, and the waits around each restart."""
+"""The plans of `copygate machine restart`, and the waits around each restart."""
 
 from dataclasses import replace
 from types import SimpleNamespace as Fake

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""The planners of `setup --reset`, `--address` and `--replace-secrets`."""
+"""The planners of `machine reset`, `--address` and `--replace-secrets`."""
 
 from dataclasses import replace
 
@@ -8,7 +8,7 @@ from support.setup_facts import FIRST, JOIN, LIVES, after, blank, finish, member
 
 from gateway.errors import BusyError, CopygateError
 from gateway.setup import layout
-from gateway.setup.model import Request, Secrets
+from gateway.setup.model import Pending, Request, Secrets
 from gateway.setup.plan import plan
 from gateway.setup.replace_secrets import plan as replace_secrets
 from gateway.setup.reset import plan as reset
@@ -56,7 +56,7 @@ def resetting(facts, *contents):
 def test_forgotten_join_names_the_reset_which_asks_first():
     with pytest.raises(CopygateError) as raised:
         plan(JOIN, ALONE)
-    assert "setup --reset" in raised.value.hint
+    assert "machine reset" in raised.value.hint
     steps = resetting(ALONE, (DATA,), status(1))
     assert steps[0].loss
     assert names(steps) == ["save_machine", "stop", "stop", "erase", "unconfigure"]
@@ -89,7 +89,7 @@ def test_refused_reset_advises_a_replacement_only_beside_other_servers():
     for facts, count in ((ALONE, 1), (THIRD, 3)):
         with pytest.raises(BusyError) as raised:
             resetting(facts, (DATA,), status(count), ("volumes (1)",))
-        assert ("--replace" in raised.value.hint) == (count == 3)
+        assert ("machine replace" in raised.value.hint) == (count == 3)
 
 
 def test_second_machine_leaves_a_cluster_with_volumes_before_it_erases_anything():
@@ -120,7 +120,7 @@ def test_interrupted_reset_blocks_the_follower_and_resumes_without_an_identity()
 
 
 def test_interrupted_reset_is_abandoned_if_the_cluster_has_got_data_since():
-    facts, contents = changed(ALONE, pending="--reset"), ((DATA,), status(1), ("volumes (1)",))
+    facts, contents = changed(ALONE, pending=Pending.RESET), ((DATA,), status(1), ("volumes (1)",))
     *starts, last = resetting(facts, *contents)
     assert [step.arguments[0] for step in starts] == list(ALONE.applied.units)
     assert last.replans
@@ -171,7 +171,7 @@ MOVE_REFUSALS = {
     "not ready": lambda: moving(THIRD, status(3, down=[1])),
     "node1 is unfinished": lambda: moving(BUSY, status(3)),
     "no metadata server": lambda: moving(replace(THIRD, remote=None, has_address=False), None),
-    "earlier command": lambda: moving(changed(THIRD, pending="--reset"), status(3)),
+    "earlier command": lambda: moving(changed(THIRD, pending=Pending.RESET), status(3)),
     "is already node3": lambda: plan(replace(JOIN, address=NEW), THIRD),
 }
 

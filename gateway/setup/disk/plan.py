@@ -150,5 +150,5 @@ def _check_destinations(path: str, servers: Sequence[Chunkserver], facts: DiskFa
         if len(staying) < len(copyset.members) and zones <= set(staying):
             raise BusyError(
                 f"no other disk can take the replicas of {path}",
-                hint="first use `copygate disk add`, or exchange it and use `copygate disk replace`",
+                hint="first use `copygate disk add`, or instead `copygate disk replace`",
             )

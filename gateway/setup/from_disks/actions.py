@@ -71,9 +71,9 @@ def recover(actions: Actions, cluster: str) -> None:
         return recovery.recover_metadata(admin, cluster_uuid=cluster, notice=actions.notice)
 
     actions.notice(
-        "if this waits for a forgotten disk, press Ctrl-C, and run on its machine: copygate setup "
-        "--rebuild --disk DIRECTORY, with --join if that has not joined; to abandon the rebuild, "
-        "run on each machine: copygate setup --reset"
+        "if this waits for a forgotten disk, press Ctrl-C, and run on its machine: "
+        "copygate recover from-disks --disk DIRECTORY, with --join if that has not joined; to "
+        "abandon the rebuild, run on each machine: copygate machine reset"
     )
     last_server_actions.report(actions, as_admin(attempt))
 

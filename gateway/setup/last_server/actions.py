@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""The steps of `setup --only-server` that concern the chunkservers."""
+"""The steps of `recover last-server` that concern the chunkservers."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""`setup --only-server`: the one server that is left gives up the others."""
+"""Plans `recover last-server`: the one server that is left gives up the others."""
 
 from __future__ import annotations
 
@@ -12,13 +12,12 @@ from gateway.setup.actions import Actions
 from gateway.setup.draft import Draft
 from gateway.setup.etcd import repair as etcd_repair
 from gateway.setup.last_server import actions
-from gateway.setup.model import Facts, Request, Server
+from gateway.setup.model import Facts, Pending, Request, Server
 from gateway.setup.observe import observe
 from gateway.setup.step import Step
 from gateway.setup.survey import Damage
 
-OPTION = "--only-server"
-KEEPING = f"{OPTION} --keep-disks"
+OPTION, KEEPING = Pending.LAST_SERVER, Pending.LAST_SERVER_WITH_DISKS
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +34,7 @@ def other_names() -> list[str]:
     return [one.name for one in _servers(observe(Request(repairs=False), asks_cluster=False))[2]]
 
 
-def steps(option: str) -> list[Step]:
+def steps(option: Pending) -> list[Step]:
     facts = observe(Request(repairs=False))
     draft, own, others = _servers(facts)
     return plan(
@@ -50,28 +49,28 @@ def steps(option: str) -> list[Step]:
     )
 
 
-def plan(facts: Facts, found: Found, option: str = OPTION) -> list[Step]:
+def plan(facts: Facts, found: Found, option: Pending = OPTION) -> list[Step]:
     """Pure. The record changes last, because until then it tells which servers are given up."""
     draft, own, others = _servers(facts)
     machine, names = draft.machine, [one.name for one in others]
     if not others:
-        _mark(draft, "", "record that this is the only server")
+        _mark(draft, Pending.NONE, "record that this is the only server")
         return draft.steps
     if not found.has_link:
         raise survey.link_is_down(own.address)
     if found.running and not (machine.pending and found.is_alone):
         if machine.pending:
-            _mark(draft, "", f"abandon {OPTION}")
+            _mark(draft, Pending.NONE, "abandon the recovery")
             return [draft.steps[0].replanning()]
         raise BusyError(
             f"{found.running[0]} is running, so this is not the only server",
-            hint="turn it off for good; for one lost server, use --join --replace",
+            hint="turn it off for good, or see what is lost: copygate recover",
         )
     if not draft.cluster.has_vote(own):
         raise InvalidArgumentError(
             f"this machine cannot continue without {names[0]}, because no third one had joined",
-            hint="mount its data disks on a new machine, and run there: copygate setup --rebuild "
-            "--disk DIRECTORY",
+            hint="mount its data disks on a new machine, and run there: "
+            "copygate recover from-disks --disk DIRECTORY",
         )
     loss = _describe(names, found.damage, option)
     if machine.pending != option:
@@ -100,7 +99,7 @@ def plan(facts: Facts, found: Found, option: str = OPTION) -> list[Step]:
             draft.steps.append(force.confirmed(loss))
         draft.add("retire the lost disks", actions.retire, found.damage.disks)
     draft.store(f"record that {own.name} is the only server", draft.cluster)
-    _mark(draft, "", "record that the recovery is complete")
+    _mark(draft, Pending.NONE, "record that the recovery is complete")
     return draft.steps
 
 
@@ -109,21 +108,21 @@ def _servers(facts: Facts) -> tuple[Draft, Server, list[Server]]:
     draft = Draft(facts, machine) if machine and machine.is_done else None
     if draft is None or (own := draft.server) is None:
         raise InvalidArgumentError(
-            f"run {OPTION} on the one of the first three machines that is left",
-            hint="if none is, see `copygate manual recovery` for --rebuild",
+            "run this on the one of the first three machines that is left",
+            hint="if none is, use `copygate recover from-disks`",
         )
     if draft.machine.pending not in (OPTION, KEEPING):
         draft.machine.check_nothing_pending()
     return draft, own, [one for one in draft.cluster.servers if one != own]
 
 
-def _mark(draft: Draft, pending: str, text: str) -> None:
+def _mark(draft: Draft, pending: Pending, text: str) -> None:
     if draft.machine.pending != pending:
         draft.machine = replace(draft.machine, pending=pending)
         draft.add(text, Actions.save_machine, draft.machine)
 
 
-def _describe(names: Sequence[str], damage: Damage, option: str) -> str:
+def _describe(names: Sequence[str], damage: Damage, option: Pending) -> str:
     lines = [
         f"This gives up {' and '.join(names)}, "
         + ("but not their data disks." if option == KEEPING else "with the data on their disks."),

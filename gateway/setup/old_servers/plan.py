@@ -10,7 +10,7 @@ import contextlib
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
-from gateway.errors import CopygateError
+from gateway.errors import CopygateError, InvalidArgumentError
 from gateway.mds.store import Space, backup, seal
 from gateway.mds.store.leadership import Keys
 from gateway.proto import etcd_pb2 as et
@@ -70,7 +70,9 @@ def _units(applied: Applied) -> list[str]:
 
 def return_steps() -> list[Step]:
     local = state.load()
-    if not ((machine := local.machine) and machine.given_up_by and local.cluster):
+    if (machine := local.machine) is None or local.cluster is None:
+        raise InvalidArgumentError("this machine is in no cluster", hint="see: copygate recover")
+    if not machine.given_up_by:
         return []
     replace(machine, given_up_by=()).check_nothing_pending()
     if not addresses.has_link(machine.address):

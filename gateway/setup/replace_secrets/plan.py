@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Plans `setup --replace-secrets`, which replaces the authorities of etcd and the cluster.
+"""Plans `cluster replace-secrets`, which replaces the authorities of etcd and the cluster.
 
 Either old key gives access to the metadata, so no new key is stored there until both are invalid.
 One server therefore becomes etcd's only member, and the other machines return with a token.
@@ -25,17 +25,16 @@ from gateway.setup.actions import Actions
 from gateway.setup.draft import Draft, unreachable
 from gateway.setup.etcd import client as etcd
 from gateway.setup.etcd import repair as etcd_repair
-from gateway.setup.model import Facts, Machine, Request, Secrets
+from gateway.setup.model import Facts, Machine, Pending, Request, Secrets, Stage
 from gateway.setup.observe import observe, observe_despite_denial
 from gateway.setup.replace_secrets import actions
 from gateway.setup.step import Step
 
-FIRST, FURTHER = "--replace-secrets", "--replace-secrets --join"
-ISOLATED = RETURNED = 1
-"""The values of Machine.stage."""
+FIRST, FURTHER = Pending.SECRETS, Pending.SECRETS_JOIN
 LOSS = (
     "All users, tokens and web logins will be deleted. IO stops until the other machines have "
-    "joined again. No volume or file is lost."
+    "joined again, and iSCSI hosts can get IO errors, so stop their programs first. No volume or "
+    "file is lost."
 )
 
 
@@ -52,22 +51,25 @@ def steps_further(read_token: Callable[[], str]) -> list[Step]:
     machine = _checked(FURTHER)
     if machine.pending == FURTHER:
         facts = observe(Request(), asks_cluster=False)
-        if machine.stage == RETURNED:
+        if machine.stage == Stage.SWITCHED:
             return plan_further(facts, machine)
         if "token" in facts.identities:
             with contextlib.suppress(AccessError):  # the secrets have been replaced once more
                 return plan_further(services.despite_denials(lambda: observe(Request())), machine)
     if actions.is_current(token := read_token()) and machine.pending != FURTHER:
         return []
-    text, begun = "join with the token", replace(machine, pending=FURTHER, stage=0)
+    text, begun = "join with the token", machine.at(FURTHER)
     return [Step(text, actions.redeem, token, begun).replanning()]
 
 
-def _checked(option: str) -> Machine:
+def _checked(option: Pending) -> Machine:
     machine = state.load().machine
     if machine is None or not machine.is_done:
-        raise InvalidArgumentError(f"run {FIRST} on a machine whose setup is complete")
-    has_lost_race = (machine.pending, machine.stage) == (FIRST, 0)  # against another server
+        raise InvalidArgumentError("run this on a machine whose setup is complete")
+    has_lost_race = (machine.pending, machine.stage) == (
+        FIRST,
+        Stage.BEGUN,
+    )  # against another server
     if machine.pending != option and not has_lost_race:
         machine.check_nothing_pending()
     return machine
@@ -88,12 +90,12 @@ def plan_first(facts: Facts, machine: Machine, status: Status | None, new: Secre
         )
     draft.keep_copy()
     if cluster.has_own_etcd:
-        if machine.stage != ISOLATED:
+        if machine.stage != Stage.SWITCHED:
             draft.add("become the only member of etcd", actions.isolate, own, cluster)
             draft.add(
                 "record the removal of the others",
                 Actions.save_machine,
-                replace(begun, stage=ISOLATED),
+                replace(begun, stage=Stage.SWITCHED),
             )
         keys = replace(
             cluster.secrets, etcd_certificate=new.etcd_certificate, etcd_key=new.etcd_key
@@ -134,7 +136,7 @@ def _check_cluster(draft: Draft, status: Status | None) -> None:
 def plan_further(facts: Facts, machine: Machine) -> list[Step]:
     """For a machine that has used its token."""
     draft = Draft(facts, machine)
-    if machine.stage != RETURNED:
+    if machine.stage != Stage.SWITCHED:
         if facts.remote is None:
             raise unreachable()
         draft.cluster = facts.remote.cluster
@@ -149,7 +151,9 @@ def plan_further(facts: Facts, machine: Machine) -> list[Step]:
         draft.add(text, actions.enrol, machine, is_server=own is not None)
         _restart(draft)
         draft.add(
-            "record the new identities", Actions.save_machine, replace(machine, stage=RETURNED)
+            "record the new identities",
+            Actions.save_machine,
+            replace(machine, stage=Stage.SWITCHED),
         )
     if facts.identities & {"token", "used token"}:
         draft.add("delete the identity that the token gave", Actions.dismiss, machine.name)
@@ -166,5 +170,5 @@ def _restart(draft: Draft) -> None:
 
 
 def _end(draft: Draft) -> None:
-    done = replace(draft.machine, pending="", stage=0)
+    done = draft.machine.at(Pending.NONE)
     draft.add("record that this machine has the new secrets", Actions.save_machine, done)

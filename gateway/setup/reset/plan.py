@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Plans `setup --reset`, which undoes a cluster or a join that holds no data."""
+"""Plans `machine reset`, which undoes a cluster or a join that holds no data."""
 
 from __future__ import annotations
 
@@ -10,13 +10,12 @@ from gateway.health.status import Status
 from gateway.setup import checks, layout, state
 from gateway.setup.actions import Actions
 from gateway.setup.draft import Draft
-from gateway.setup.model import SERVERS, Cluster, Facts, Machine, Request
+from gateway.setup.model import SERVERS, Cluster, Facts, Machine, Pending, Request
 from gateway.setup.observe import observe, observe_despite_denial
 from gateway.setup.reset import actions
 from gateway.setup.reset.actions import Contents
 from gateway.setup.step import Step
 
-OPTION = "--reset"
 _SAVE = "save what you need with `copygate export`, and delete it all, volumes with --permanent"
 ABANDON = Step("delete the user and the identity that the token gave", actions.abandon_join)
 
@@ -50,11 +49,11 @@ def loss_without_disks(machine: Machine, cached: Cluster | None) -> str:
 
 def plan_without_disks(facts: Facts, machine: Machine, loss: str) -> list[Step]:
     """Pure."""
-    begin = Step("begin the reset", Actions.save_machine, replace(machine, pending=OPTION))
+    begin = Step("begin the reset", Actions.save_machine, machine.at(Pending.RESET))
     units = (*_units(facts, machine), layout.ETCD)
     text = "delete the metadata and the identities, and keep the data disks"
     return [
-        begin if machine.pending == OPTION else begin.confirmed(loss),
+        begin if machine.pending is Pending.RESET else begin.confirmed(loss),
         Step("stop and disable the services", actions.stop, units),
         Step(text, actions.erase, replace(machine, disks=())),
         Step("remove setup's settings and records", actions.unconfigure, machine),
@@ -69,7 +68,12 @@ def plan(facts: Facts, machine: Machine, contents: Contents) -> list[Step]:
     )
     cluster, own, answers = draft.cluster, draft.server, facts.remote is not None
     others = [one for one in cluster.servers if one != own]
-    if machine.pending == OPTION and contents.held and own and _can_hold_data(draft, contents):
+    if (
+        machine.pending is Pending.RESET
+        and contents.held
+        and own
+        and _can_hold_data(draft, contents)
+    ):
         return _revert(draft)
     _check(draft, contents)
     is_last = not others and (machine.is_founder or own is not None)
@@ -80,9 +84,9 @@ def plan(facts: Facts, machine: Machine, contents: Contents) -> list[Step]:
     else:
         loss = f"{machine.name} will leave its cluster. It holds no data."
         if own is not None and not answers:
-            loss += f" Afterwards run `copygate setup --remove {machine.name}` on the first server."
-    begin = Step("begin the reset", Actions.save_machine, replace(machine, pending=OPTION, stage=0))
-    draft.steps.append(begin if machine.pending == OPTION else begin.confirmed(loss))
+            loss += f" Afterwards run `copygate machine remove {machine.name}` on the first server."
+    begin = Step("begin the reset", Actions.save_machine, machine.at(Pending.RESET))
+    draft.steps.append(begin if machine.pending is Pending.RESET else begin.confirmed(loss))
     draft.add("stop and disable the services", actions.stop, _units(facts, machine))
     if not is_last:
         if own is not None and answers:
@@ -104,8 +108,8 @@ def _revert(draft: Draft) -> list[Step]:
     """The cluster got data after an interruption. The next plan is the refusal."""
     for unit in draft.facts.applied.units:
         draft.add(f"enable and start {unit} again", actions.resume, unit)
-    kept = replace(draft.machine, pending="")
-    return [*draft.steps, Step(f"abandon {OPTION}", Actions.save_machine, kept).replanning()]
+    kept = draft.machine.at(Pending.NONE)
+    return [*draft.steps, Step("abandon the reset", Actions.save_machine, kept).replanning()]
 
 
 def _can_hold_data(draft: Draft, contents: Contents) -> bool:
@@ -124,7 +128,7 @@ def _units(facts: Facts, machine: Machine) -> tuple[str, ...]:
 
 def _check(draft: Draft, contents: Contents) -> None:
     machine, cluster, own, status = draft.machine, draft.cluster, draft.server, contents.status
-    has_begun = machine.pending == OPTION
+    has_begun = machine.pending is Pending.RESET
     if machine.adopts and not machine.is_done:
         raise BusyError("the adoption is unfinished", hint="run: copygate setup")
     if own is None and has_begun:
@@ -135,7 +139,7 @@ def _check(draft: Draft, contents: Contents) -> None:
         if used := (*contents.filled, *started):
             raise BusyError(
                 f"{used[0]} may hold replicas",
-                hint=f"run on a server: copygate setup --remove {machine.name}",
+                hint=f"run on a server: copygate machine remove {machine.name}",
             )
         return
     if not _can_hold_data(draft, contents):
@@ -150,8 +154,9 @@ def _check(draft: Draft, contents: Contents) -> None:
     if contents.held:
         raise BusyError(
             f"the cluster holds data: {', '.join(contents.held)}",
-            hint="to give up only this machine, turn it off and run on a new one: copygate setup "
-            f"--join --replace {machine.name}; to dissolve the cluster, {_SAVE}"
+            hint="to give up only this machine, turn it off and run on a new one: "
+            f"copygate machine replace {machine.name} --disk DIRECTORY; "
+            f"to dissolve the cluster, {_SAVE}"
             if cluster.has_three and len(cluster.servers) == SERVERS
             else f"{_SAVE}; to move the disks to another machine, see `copygate manual recovery` "
             "under All servers",
@@ -180,17 +185,18 @@ def _check_others(draft: Draft, status: Status) -> None:
     servers = {one.name for one in (*cluster.servers, *cluster.former)}
     for name in sorted({one.server for one in status.chunkservers} - servers):
         raise BusyError(
-            f"{name} still uses this cluster", hint=f"run first: copygate setup --remove {name}"
+            f"{name} still uses this cluster", hint=f"run first: copygate machine remove {name}"
         )
     others = [one for one in cluster.servers if one != draft.server]
     if others and draft.machine.is_founder and not cluster.has_three:
         raise BusyError(
             f"{others[0].name} depends on this machine",
-            hint=f"first run `copygate setup --reset` there, or `--remove {others[0].name}` here",
+            hint="first run `copygate machine reset` there, or here: "
+            f"copygate machine remove {others[0].name}",
         )
     for other in others:
         if not checks.is_up(other.address, status):
             raise BusyError(
                 f"{other.name} does not answer, so etcd would lose its quorum",
-                hint=f"start it; if it is lost, use --replace {other.name}",
+                hint=f"start it; {checks.if_lost(other.name)}",
             )

@@ -88,7 +88,7 @@ def _faults(status: Status) -> str:
 
 
 def _stopped(reason: str) -> CopygateError:
-    hint = "correct that with `copygate status`, then run `copygate setup --restart` again"
+    hint = "correct that with `copygate status`, then run `copygate machine restart` again"
     return UnavailableError(reason, hint=hint)
 
 

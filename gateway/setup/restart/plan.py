@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Plans `setup --restart`, which makes this machine run the installed version."""
+"""Plans `machine restart`, which makes this machine run the installed version."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Plans `setup --address` on a machine that has been set up with another address."""
+"""Plans `machine set-address`."""
 
 from __future__ import annotations
 
@@ -10,22 +10,19 @@ from gateway.rpc.endpoint import parse_endpoint, written
 from gateway.setup import addresses, checks, layout, services, state
 from gateway.setup.actions import Actions
 from gateway.setup.draft import Draft, unreachable
-from gateway.setup.model import Facts, Machine, Request, Server
+from gateway.setup.model import Facts, Machine, Pending, Request, Server, Stage
 from gateway.setup.observe import observe
 from gateway.setup.set_address import actions
 from gateway.setup.set_address.actions import Move
 from gateway.setup.settings import with_variables
 from gateway.setup.step import Step
 
-OPTION = "--address"
-_RESTARTED = 1
-
 
 def is_wanted(request: Request, machine: Machine | None) -> bool:
-    """Only the option alone moves a machine, so that a repeated first command never does."""
+    """Only `setup --address` alone moves a machine, so that a repeated first command never does."""
     if not (machine and machine.is_done and request.address):
         return False
-    differs = request.address != machine.address or machine.pending.startswith(OPTION)
+    differs = request.address != machine.address or machine.pending is Pending.SET_ADDRESS
     return differs and request == Request(address=request.address)
 
 
@@ -43,31 +40,31 @@ def steps(address: str) -> list[Step]:
 
 def plan(facts: Facts, machine: Machine, move: Move) -> list[Step]:
     """Pure."""
-    if not machine.pending.startswith(OPTION):
+    if machine.pending is not Pending.SET_ADDRESS:
         machine.check_nothing_pending()
-    draft, pending = Draft(facts, machine), f"{OPTION} {move.address}"
-    if (machine.pending, machine.stage) == (pending, _RESTARTED):
+    draft, begun = Draft(facts, machine), machine.at(Pending.SET_ADDRESS, moves_to=move.address)
+    if (machine.moves_to, machine.stage) == (move.address, Stage.SWITCHED):
         if draft.server is not None:
             if facts.remote is None:
                 raise unreachable()
             draft.change_server("let the next machine move", is_ready=True)
-        done = replace(machine, pending="", stage=0)
+        done = machine.at(Pending.NONE)
         draft.add("record that the move is complete", Actions.save_machine, done)
         return draft.steps
     _check(draft, move)
     begin = Step(
         f"begin the move from {machine.address} to {move.address}",
         Actions.save_machine,
-        replace(machine, pending=pending, stage=0),
+        begun,
     )
     if _is_only_voter(draft) and len(draft.cluster.servers) > 1:
         name = draft.cluster.servers[1].name
         begin = begin.confirmed(
             f"{name}, which holds no data yet, will not find this machine. Afterwards run "
-            f"`copygate setup --reset` there and `copygate setup --remove {name}` here."
+            f"`copygate machine reset` there and `copygate machine remove {name}` here."
         )
     draft.steps.append(begin)
-    draft.machine = replace(machine, address=move.address, pending=pending, stage=_RESTARTED)
+    draft.machine = replace(begun, address=move.address, stage=Stage.SWITCHED)
     _change_record(draft)
     _write_files(draft)
     if draft.server is not None:
@@ -106,7 +103,7 @@ def _check(draft: Draft, move: Move) -> None:
         if not other.is_ready:
             raise BusyError(
                 f"the setup or move of {other.name} is unfinished",
-                hint="finish it first: run `copygate setup` there",
+                hint="finish it first: `copygate recover` there names the command",
             )
     if _is_only_voter(draft):
         return

@@ -60,14 +60,14 @@ def test_dead_machine_is_one_fault_with_one_step(number, disks):
     [fault], [step] = faults.find(found), found.next
     assert (found.state, found.ready, found.warnings) == ("degraded", False, ())
     assert (fault.key, fault.hint) == (f"machine node{number}", step)
-    assert f"setup --join --replace node{number} --disk /mnt/d1" in step
+    assert f"machine replace node{number} --disk /mnt/d1" in step
     as_the_mds_sees_it = described(dead=[number], disks=disks, servers=False)
     assert faults.find(as_the_mds_sees_it) == [fault]
 
 
 def test_sole_disk_of_a_silent_machine_may_be_all_that_is_lost():
     machine, disk = described(dead=[5], disks=1).next
-    assert ("--replace node5" in machine, "--replace-disk /mnt/d1" in disk) == (True, True)
+    assert ("machine replace node5" in machine, "disk replace /mnt/d1" in disk) == (True, True)
 
 
 def test_dead_one_of_three_machines_stays_one_fault_when_its_replicas_are_overdue():
@@ -101,7 +101,7 @@ def test_machine_that_answers_is_not_to_be_replaced():
 
 def test_etcd_member_that_is_down_alone_may_have_lost_its_directory():
     found = described(etcd=[{"address": "https://10.0.0.4:6702", "problem": "refused"}])
-    assert found.next[-1].endswith("copygate setup")
+    assert found.next[-1].endswith("copygate recover etcd")
 
 
 def test_status_has_a_row_for_each_machine_and_each_disk_that_needs_attention(capsys):

@@ -1,0 +1,138 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The commands of `copygate machine` that change one, and `cluster replace-secrets`."""
+# ruff: noqa: PLC0415 - gateway.setup is slow to import
+
+from __future__ import annotations
+
+from functools import partial
+from pathlib import Path
+
+import click
+
+from gateway.cli import setup_operations as shared
+from gateway.cli.app import App, pass_app
+
+
+@click.command()
+@pass_app
+def token(app: App) -> None:
+    """Print a token with which a machine joins or replaces another.
+
+    Run this on a server. The token is valid for an hour, and gives full access to the cluster.
+    """
+    shared.print_token(app)
+
+
+@click.command()
+@click.argument("name", metavar="MACHINE", type=shared.WORD)
+@shared.disks_option
+@shared.address_option
+@shared.token_option
+@shared.mount_check_option
+@shared.yes_option
+@shared.dry_run_option
+@pass_app
+def replace(
+    app: App,
+    *,
+    name: str,
+    disks: tuple[str, ...],
+    address: str | None,
+    token_file: Path | None,
+    no_mount_check: bool,
+    yes: bool,
+    dry_run: bool,
+) -> None:
+    """Let this new or reinstalled machine replace a dead one.
+
+    Turn MACHINE off for good, and get a token with `copygate machine token` on a server. Name empty
+    disks, or all of the old machine's, which then copy only what they have missed.
+
+    \b
+    copygate machine replace node1 --disk /mnt/d1 --disk /mnt/d2
+    """
+    from gateway.setup.model import Request
+
+    request = Request(
+        shared.resolved(disks), address, join=True, replace=name, check_mounts=not no_mount_check
+    )
+    shared.set_up(app, request, token_file, yes=yes, dry_run=dry_run)
+
+
+@click.command()
+@click.argument("name", metavar="MACHINE", type=shared.WORD)
+@shared.dry_run_option
+@pass_app
+def remove(app: App, name: str, dry_run: bool) -> None:
+    """Move a machine's data away, and remove it from the cluster.
+
+    Run this on a server. Once there are three servers, those can only be replaced.
+    """
+    from gateway.setup.model import Request
+
+    shared.set_up(app, Request(remove=name), dry_run=dry_run)
+
+
+@click.command("set-address")
+@click.argument("address", metavar="IP", type=shared.WORD)
+@shared.yes_option
+@shared.dry_run_option
+@pass_app
+def set_address(app: App, address: str, yes: bool, dry_run: bool) -> None:
+    """Move this machine's services to another of its addresses.
+
+    Move one machine at a time. With three servers, IO continues.
+    """
+    from gateway.setup import run
+    from gateway.setup.model import Request
+
+    run.check_machine(is_resumable=True)
+    shared.set_up(app, Request(address=address), yes=yes, dry_run=dry_run)
+
+
+@click.command()
+@shared.dry_run_option
+@pass_app
+def restart(app: App, dry_run: bool) -> None:
+    """After an upgrade, restart this machine's outdated services.
+
+    It restarts them in a safe order, while IO continues. It does not reboot the machine.
+    """
+    from gateway.setup.restart import plan
+
+    shared.carry_out(app, partial(plan.steps, dry_run=dry_run), dry_run=dry_run)
+
+
+@click.command()
+@shared.yes_option
+@shared.dry_run_option
+@pass_app
+def reset(app: App, yes: bool, dry_run: bool) -> None:
+    """Undo this machine's setup, unless that could lose data.
+
+    It refuses while the machine could hold part of a volume. On a server that was given up, and
+    during a rebuild, it leaves the data disks as they are.
+    """
+    from gateway.setup.reset import plan
+
+    shared.carry_out(app, plan.steps, yes=yes, dry_run=dry_run)
+
+
+@click.command("replace-secrets")
+@click.option("--join", is_flag=True, help="Return to the cluster with the first server's token.")
+@shared.token_option
+@shared.yes_option
+@shared.dry_run_option
+@pass_app
+def replace_secrets(
+    app: App, join: bool, token_file: Path | None, yes: bool, dry_run: bool
+) -> None:
+    """After a leak, replace the cluster's and etcd's authorities.
+
+    Run this on one server, and then with --join on each other machine. IO stops meanwhile, and all
+    users are deleted. See `copygate manual security`.
+    """
+    shared.replace_secrets(app, token_file, join=join, yes=yes, dry_run=dry_run)
+
+
+COMMANDS = (token, replace, remove, set_address, restart, reset)
