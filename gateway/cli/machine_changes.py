@@ -127,7 +127,7 @@ def reset(app: App, yes: bool, dry_run: bool) -> None:
 def replace_secrets(
     app: App, join: bool, token_file: Path | None, yes: bool, dry_run: bool
 ) -> None:
-    """After a leak, replace the cluster's and etcd's authorities.
+    """After a leak, replace both certificate authorities.
 
     Run this on one server, and then with --join on each other machine. IO stops meanwhile, and all
     users are deleted. See `copygate manual security`.

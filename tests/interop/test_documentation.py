@@ -35,7 +35,7 @@ ELSEWHERE = {
     "copygate volume move": "tests/cluster/test_volume_move.py",
     "copygate retire": "tests/cluster/test_replicas.py",
     **dict.fromkeys(
-        ("mount /mnt/d1", "copygate disk replace", "copygate disk remove"),
+        ("mount /mnt/d1", "copygate disk replace", "copygate disk remove", "node1# copygate disk"),
         "tests/systemd/test_daily_work.py",
     ),
     "copygate rejoin": "tests/cluster/test_old_folder.py",

@@ -28,7 +28,7 @@ UNCHANGING = """
     attached, backup check, backup export, backup serve, cluster check, cluster operators,
     cluster audit, audit_events, volumes.search_directories,
     completion, csi mounts, export, fs backups, iscsi connect-script, iscsi sessions, replicas,
-    machines, manual, report, report mail, top, volume locate,
+    machines, manual, recover, report, report mail, top, volume locate,
     activity, volume_load, close, report,
     backups, backups.check, backups.export_image, backups.latest, backups.overdue,
     backups.serve, exports.connect_script, exports.connections, exports.gateways, exports.sessions,
@@ -133,6 +133,11 @@ REASONS = {
     "nbd upgrade": "it replaces a process and changes no stored state",
     "setup, setup duty, setup follow, check-disk, report unit-result, machine report-disks": (
         "they need machines with systemd, which only tests/systemd has"
+    ),
+    "disk add, disk remove, disk replace, machine remove, machine replace, machine reset, "
+    "machine restart, machine set-address, machine token, cluster replace-secrets, "
+    "recover etcd, recover from-disks, recover last-server, recover old-servers": (
+        "they change the machines of setup, which only tests/systemd has"
     ),
     "snapshot schedule, snapshots.set_schedule, snapshots.remove_schedule": (
         "the shortest schedule needs minutes to delete a snapshot, which is longer than a round"

@@ -150,7 +150,13 @@ NOT_RUN = {
     "takes the host's name; `machine list` has its keys": ("machine info",),
     "needs smartctl and the disks of a cluster from setup": ("machine report-disks",),
     "needs a mail server": ("report mail",),
-    "needs systemd": ("check-disk", "report unit-result", "setup", "setup duty", "setup follow"),
+    "needs systemd": (
+        *("check-disk", "report unit-result", "setup", "setup duty", "setup follow"),
+        *("disk add", "disk remove", "disk replace", "cluster replace-secrets"),
+        *("machine remove", "machine replace", "machine reset", "machine restart"),
+        *("machine set-address", "machine token", "recover", "recover etcd"),
+        *("recover from-disks", "recover last-server", "recover old-servers"),
+    ),
     "needs a second cluster": ("promote", "replicate"),
     "needs a stopped or damaged cluster": ("mds migrate", "mds recover", "mds restore", "rejoin"),
     "needs several chunkservers": (

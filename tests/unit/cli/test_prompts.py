@@ -14,7 +14,7 @@ GUARDS = {
     "pool.set_pool": "if_replicas",  # a pool cannot be deleted, so its name identifies it
     "rejoin.rejoin": "confirm",
     "security.init": "confirm",
-    "setup.setup": "confirm",
+    "setup_operations._run": "confirm",
     "user.delete": "if_created",
 }
 """The argument that binds the library's operation to the prompt. With `confirm`, the library
@@ -24,6 +24,7 @@ REASONS = {
     "app.App": "it implements the prompt",
     "csi_attachments.withdraw": "it withdraws the listed volumes, whose names are never reused",
     "join.join": "it reads a token and destroys nothing",
+    "setup_operations._read_token": "it reads a token and destroys nothing",
     "web.set_password": "it reads a password, and shows nothing that could change",
 }
 
