@@ -61,7 +61,7 @@ def status(app: App, check: bool, ready: bool = False) -> int:
     see `copygate disk list`.
     """
     try:
-        found = _with_lost_schedule(health.status(app))
+        found = _with_setup(health.status(app))
     except CopygateError as error:
         if (local := _local_setup()) and (own := local.machine) and own.given_up_by:
             error.hint = own.way_back
@@ -81,10 +81,15 @@ def _local_setup() -> Local | None:
     return None
 
 
-def _with_lost_schedule(found: Status) -> Status:
-    """The MDS does not know that the cluster was rebuilt."""
+def _with_setup(found: Status) -> Status:
+    """The MDS knows neither which servers were given up, nor that the cluster was rebuilt."""
     local = _local_setup()
-    if not (local and local.machine and local.cluster and local.cluster.server(local.machine)):
+    if not (local and local.machine and local.cluster):
+        return found
+    from gateway.setup import summary  # noqa: PLC0415 - slow import
+
+    found = summary.with_former_servers(found, local.cluster)
+    if not local.cluster.server(local.machine):
         return found
     if local.machine.rebuilds != found.cluster or "backup" in local.cluster.secrets.settings:
         return found

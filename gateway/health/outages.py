@@ -84,16 +84,21 @@ def setup_path(status: Status, disks: Sequence[Chunkserver]) -> str | None:
 
 
 def remedy(status: Status, outage: Outage) -> str:
-    name, count = outage.machine, len(outage.disks)
+    name = outage.machine
     if not outage.is_dead:
         return f"start the chunkservers of machine {name}; if they run, check their logs"
     start = f"start machine {name}, or check its network and services; if it is lost for good,"
+    return f"{start} {replacement(status, outage)}"
+
+
+def replacement(status: Status, outage: Outage) -> str:
+    name, count = outage.machine, len(outage.disks)
     if path := setup_path(status, outage.disks):
         return (
-            f"{start} run `copygate machine token` on a server, and on its replacement: "
+            "run `copygate machine token` on a server, and on its replacement: "
             f"copygate machine replace {shlex.quote(name)} --disk {path}"
         ) + f" (with one --disk for each of its {count} disks)" * (count > 1)
-    return f"{start} replace it; see: copygate manual recovery"
+    return "replace it; see: copygate manual recovery"
 
 
 def disks_of(outages: Iterable[Outage]) -> list[Chunkserver]:

@@ -241,6 +241,12 @@ def check_joining(
             hint="turn it off for good, and wait until `copygate status` shows that",
         )
     lost = tuple(one.id for one in disks if one not in kept)
+    if kept and (copyset := lacking_majority(remote.copysets, lost)):
+        paths = ", ".join(one.data.removesuffix("/copygate") for one in disks if one.id in lost)
+        raise BusyError(
+            f"{old} also had {paths}, without which copyset {copyset.copyset} has no majority",
+            hint="mount and name all its disks; if one is lost, bring other machines back first",
+        )
     check_no_loss(old, lost, remote)
     free_bytes += sum(one.used for one in kept)
     if lost and (used := sum(pool.used for pool, _ in short_of_zones(old, status))) > free_bytes:

@@ -204,6 +204,8 @@ class Cluster:
     """Replaced or removed. Their etcd members are removed if they still exist."""
     leaving: tuple[str, ...] = ()
     """The machines that are being removed. They stop their services."""
+    giving_up: tuple[str, ...] = ()
+    """The `uid` of each server that an unfinished `recover last-server` gives up."""
     has_own_etcd: bool = True
     has_three: bool = False
     """The second machine starts its disks. Earlier, it would only add a way to lose data."""

@@ -118,6 +118,7 @@ def _known(kind: Any, values: dict[str, Any]) -> Any:
 def _cluster(data: dict[str, Any]) -> Cluster:
     lists = {key: tuple(_known(Server, one) for one in data[key]) for key in ("servers", "former")}
     rest = {"leaving": tuple(data["leaving"]), "secrets": _known(Secrets, data["secrets"])}
+    rest["giving_up"] = tuple(data.get("giving_up", ()))
     cluster: Cluster = _known(Cluster, data | lists | rest)
     return cluster
 

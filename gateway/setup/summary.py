@@ -4,8 +4,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 
-from gateway.health import single_paths
+from gateway.health import outages, single_paths
 from gateway.health.status import Status
 from gateway.setup.model import SERVERS, Cluster
 
@@ -28,12 +29,26 @@ def _of_exports(status: Status) -> Iterator[tuple[str, str]]:
     yield from ((one.what, one.hint) for one in problems if one.code == "path_lost")
 
 
+def _awaited(cluster: Cluster) -> list[str]:
+    """The former servers whose disks the cluster still counts on."""
+    names = {one.name for one in cluster.former if len(cluster.servers) < SERVERS}
+    return sorted(n for n in names if not (cluster.named(n) or cluster.has_given_up_disks(n)))
+
+
+def with_former_servers(status: Status, cluster: Cluster) -> Status:
+    """The MDS takes a server that was given up for one that is down, and advises starting it."""
+    better = {
+        outages.remedy(status, one): f"keep {one.machine} turned off, because the cluster has "
+        f"continued without it; {outages.replacement(status, one)}"
+        for one in outages.find(status)
+        if one.is_dead and one.machine in _awaited(cluster)
+    }
+    return replace(status, next=tuple(better.get(step, step) for step in status.next))
+
+
 def missing_servers(cluster: Cluster, status: Status) -> Iterator[str]:
-    """With a line for each former server whose disks the cluster still counts on."""
     yield "  there are fewer than three servers; to add one: copygate machine token"
-    for name in sorted({one.name for one in cluster.former}):
-        if cluster.named(name) or cluster.has_given_up_disks(name):
-            continue
+    for name in _awaited(cluster):
         kept = [one for one in status.chunkservers if one.server == name and not one.retiring]
         if disks := " ".join(f"--disk {one.data.removesuffix('/copygate')}" for one in kept):
             yield f"  on the reinstalled {name}: copygate machine replace {name} {disks}"

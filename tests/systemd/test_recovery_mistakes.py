@@ -5,7 +5,7 @@ import re
 
 import pytest
 from support.machine_recovery import DISKS, SETUP, guest, manual, reinstall
-from support.machines import disk_options
+from support.machines import boot, disk_options
 from support.stored_machines import SMALL_LOG, each
 from support.waiting import LIMIT_S, wait_until
 
@@ -42,6 +42,12 @@ def answer(machine, words, text):
     return done
 
 
+def await_stop(machine, given_up_by):
+    stopped = f"grep -qz 'given_up_by.: .\\s*.{given_up_by}' /var/lib/copygate-setup/machine.json"
+    wait_until(lambda: machine.succeeds(stopped), "the stop", interval=1, limits=2)
+    assert not machine.succeeds("pgrep -u copygate")
+
+
 def test_servers_that_were_only_unreachable_get_their_data_back(network):
     give_up = manual("Two servers")[1]
     resume, new_token, replace = manual("Return to the servers that were given up")
@@ -61,21 +67,34 @@ def test_servers_that_were_only_unreachable_get_their_data_back(network):
         guest(one, "read", 1)
         guest(one, "write", 3)
         guest(two, "write", 4, first=512)
+        two.copygate("volume create late 1G")
+        one.run("for n in $(seq 20); do copygate volume create more$n 1G; done")
 
+        each(majority, lambda old: old.run("systemctl stop copygate-setup"))
         network.shell("ip link set port1 master bridge0")
-        for old in majority:
-            stopped = "grep -qz 'given_up_by.: .\\s*.node1' /var/lib/copygate-setup/machine.json"
-            wait_until(lambda: old.succeeds(stopped), "the stop", interval=1, limits=2)  # noqa: B023
-            assert not old.succeeds("pgrep -u copygate")
+        for old in majority:  # its MDS takes the survivor's metadata before it is stopped
+            taken = "cat /var/lib/copygate/mds/copy.sqlite* | grep -qa more20"
+            wait_until(lambda: old.succeeds(taken), "the copy", interval=1)  # noqa: B023
+            old.run("systemctl start copygate-setup")
+            await_stop(old, "node1")
         assert resume in two.refusal("status")
         assert "turn node1 off" in two.refusal(f"{resume} --yes")
 
-        [one] = prepared(reinstall(network, one))
+        one.cut()
         assert "--yes" in two.refusal(resume)
         each(majority, lambda old: old.follow(old.advice(), "recover old-servers", "--yes"))
         guest(two, "read", 2)
-        guest(two, "read", 4, first=512)
+        two.copygate("volume info late")
+        for advice in (two.advice(), "\n".join(two.status()["next"])):
+            assert "keep node1 turned off" in advice
+            assert "start machine" not in advice
 
+        boot(one)  # by mistake
+        await_stop(one, "node2")
+        guest(two, "read", 4, first=512)
+        guest(two, "write", 4, first=512)
+
+        [one] = prepared(reinstall(network, one))
         assert "continued alone" in one.refusal(replace, two.copygate(new_token)["token"])
         one.run("rm -r /mnt/d*/copygate")
         assert one.copygate(replace, two.copygate(new_token)["token"])["survives_machine_loss"]

@@ -104,9 +104,9 @@ TESTS = {
 NOT_RUN = {
     "advice._disks: disk replace {}": "tests/systemd/test_daily_work.py runs it",
     "advice._metadata: recover etcd": "tests/systemd/test_lost_servers.py runs it",
-    "outages.remedy: machine token": "it needs a server from setup, as in tests/systemd",
-    "outages.remedy: machine replace {} --disk {}": "it runs on a new machine",
-    "status._with_lost_schedule: setup --backup-target TARGET": "it needs a rebuilt cluster",
+    "outages.replacement: machine token": "it needs a server from setup, as in tests/systemd",
+    "outages.replacement: machine replace {} --disk {}": "it runs on a new machine",
+    "status._with_setup: setup --backup-target TARGET": "it needs a rebuilt cluster",
     "age.why: mds recover": "it is the alternative to starting the chunkservers that it names",
     "age.tell: mds recover": "tests/unit/mds/test_mds_recover_absent.py has this state",
     "age.tell: mds recover #2": "tests/unit/mds/test_mds_recover.py has this state",

@@ -75,6 +75,15 @@ def test_reinstalled_machine_rebuilds_only_the_disk_that_it_lacks():
     assert not any(step.loss for step in plan(REPLACE, joined(1, cluster)))
 
 
+def test_refusal_names_the_forgotten_disk_that_a_copyset_needs():
+    cluster = remote(3, down=[1, 2])
+    disks = cluster.status.chunkservers
+    disks.append(Fake(**vars(disks[0]) | {"id": 7, "data": "/mnt/d3/copygate"}))
+    cluster = replace(cluster, disks={"disk7": 7})
+    with pytest.raises(CopygateError, match="node1 also had /mnt/d1, without which"):
+        plan(REPLACE, used(joined(1, cluster), 7))
+
+
 def alone():
     return replace(member(remote(3)), remote=None)
 
@@ -106,7 +115,17 @@ def test_survivor_names_the_volumes_before_its_first_step():
 def test_survivor_forgets_the_old_servers_before_they_can_answer_it():
     order = names(give_up(alone())[1])
     assert order.index("configure") < order.index("restart_alone")
-    assert order.index("revoke") < order.index("force") < order.index("store")
+    assert order.index("revoke") < order.index("force") < order.index("store", order.index("force"))
+
+
+def test_old_servers_stop_although_the_survivor_has_not_finished():
+    facts, _ = give_up(alone(), names(give_up(alone())[1]).index("revoke"))
+    record = facts.remote.cluster
+    for server, expected in zip(record.servers, (STOP, STOP, []), strict=True):
+        machine = replace(facts.machine, uid=server.uid)
+        steps = old_servers.plan(machine, facts.applied, alone().cached, [record])
+        assert names(steps) == expected
+        assert not steps or steps[-1].arguments[0].given_up_by == ("node3",)
 
 
 def test_survivor_resumes_after_each_step():
@@ -133,7 +152,7 @@ def test_survivor_that_keeps_the_disks_changes_no_copyset():
 @pytest.mark.parametrize("option", [last_server.OPTION, last_server.KEEPING])
 def test_disks_of_a_former_server_return_only_if_they_were_kept(option):
     steps = last_server.plan(alone(), FOUND, option)
-    [record] = (step.arguments[0] for step in steps if step.name == "store")
+    *_, record = (step.arguments[0] for step in steps if step.name == "store")
     cluster = replace(remote(3, down=[1, 2]), cluster=record, machines={"node3"})
     advice = " ".join(summary.describe(record, cluster.status))
     assert ("machine replace node1 --disk /mnt/d1" in advice) == (option == last_server.KEEPING)
@@ -170,10 +189,21 @@ def given_up():
 
 def test_given_up_server_returns_with_all_services_after_a_confirmation():
     facts = given_up()
-    *starts, last = old_servers.plan_return(facts.machine, facts.applied)
-    assert "node1 and node2" in starts[0].loss
-    assert {layout.FOLLOWER, *(step.arguments[0] for step in starts)} == set(facts.applied.units)
-    assert after(facts, last) == member(remote(3))
+    steps = old_servers.plan_return(facts, facts.machine)
+    assert "node1 and node2" in steps[0].loss
+    started = (step.arguments[0] for step in steps if step.name == "launch")
+    assert {layout.FOLLOWER, *started} == set(facts.applied.units)
+    assert after(facts, steps[-1]) == member(remote(3))
+
+
+def test_returning_server_forgets_the_survivor_before_it_starts_and_outranks_it():
+    facts = replace(given_up(), now_s=10**9)
+    steps = old_servers.plan_return(facts, facts.machine)
+    order = names(steps)
+    assert order[0] == "set_copies_aside"
+    assert order.index("configure") < order.index("launch") < order.index("exclude")
+    record = steps[order.index("keep_copy")].arguments[0]
+    assert ([one.name for one in record.former], record.revision) == (["node1"], 10**9)
 
 
 @pytest.mark.parametrize("is_rebuild", [False, True])

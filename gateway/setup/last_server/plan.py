@@ -12,7 +12,7 @@ from gateway.setup.actions import Actions
 from gateway.setup.draft import Draft
 from gateway.setup.etcd import repair as etcd_repair
 from gateway.setup.last_server import actions
-from gateway.setup.model import Facts, Pending, Request, Server
+from gateway.setup.model import Cluster, Facts, Pending, Request, Server
 from gateway.setup.observe import observe
 from gateway.setup.step import Step
 from gateway.setup.survey import Damage
@@ -50,7 +50,7 @@ def steps(option: Pending) -> list[Step]:
 
 
 def plan(facts: Facts, found: Found, option: Pending = OPTION) -> list[Step]:
-    """Pure. The record changes last, because until then it tells which servers are given up."""
+    """Pure. The servers leave the record last, because a repetition finds them there."""
     draft, own, others = _servers(facts)
     machine, names = draft.machine, [one.name for one in others]
     if not others:
@@ -76,8 +76,10 @@ def plan(facts: Facts, found: Found, option: Pending = OPTION) -> list[Step]:
     if machine.pending != option:
         _mark(draft, option, f"begin to give up {' and '.join(names)}")
         draft.steps[-1] = draft.steps[-1].confirmed(loss)
+    uids = tuple(one.uid for one in others)
+    before = draft.cluster
     gone = (replace(one, keeps_disks=option == KEEPING) for one in others)
-    draft.cluster = replace(draft.cluster, servers=(own, *gone))
+    draft.cluster = replace(before, servers=(own, *gone), giving_up=())
     for name in names:
         draft.cluster = draft.cluster.without(name)
     draft.write_files()
@@ -89,7 +91,8 @@ def plan(facts: Facts, found: Found, option: Pending = OPTION) -> list[Step]:
     if restarts or facts.remote is None:
         draft.steps[-1] = draft.steps[-1].replanning()
     text = "label the disks, so that the other servers never take them back"
-    draft.add(text, actions.label, machine.disks, tuple(one.uid for one in others))
+    draft.add(text, actions.label, machine.disks, uids)
+    _announce(draft, before, uids)
     for name in names:
         draft.add(f"revoke the identities of {name}", Actions.revoke, name)
     if option != KEEPING:
@@ -114,6 +117,13 @@ def _servers(facts: Facts) -> tuple[Draft, Server, list[Server]]:
     if draft.machine.pending not in (OPTION, KEEPING):
         draft.machine.check_nothing_pending()
     return draft, own, [one for one in draft.cluster.servers if one != own]
+
+
+def _announce(draft: Draft, before: Cluster, uids: tuple[str, ...]) -> None:
+    if before.giving_up != uids:
+        after = draft.cluster
+        draft.store("tell the other servers to stop, if they run", replace(before, giving_up=uids))
+        draft.cluster = after
 
 
 def _mark(draft: Draft, pending: Pending, text: str) -> None:

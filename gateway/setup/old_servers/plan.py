@@ -10,16 +10,19 @@ import contextlib
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
-from gateway.errors import CopygateError, InvalidArgumentError
+from gateway.errors import BusyError, CopygateError, InvalidArgumentError
 from gateway.mds.store import Space, backup, seal
 from gateway.mds.store.leadership import Keys
 from gateway.proto import etcd_pb2 as et
 from gateway.proto import security_pb2 as sec
 from gateway.setup import addresses, adoption, layout, state, survey
 from gateway.setup.actions import Actions
+from gateway.setup.draft import Draft
 from gateway.setup.etcd import client as etcd
 from gateway.setup.from_disks import actions as from_disks_actions
-from gateway.setup.model import Applied, Cluster, Machine
+from gateway.setup.model import SERVERS, Applied, Cluster, Facts, Machine, Request, Server
+from gateway.setup.observe import observe
+from gateway.setup.old_servers import actions
 from gateway.setup.reset import actions as reset_actions
 from gateway.setup.step import Step
 
@@ -30,11 +33,17 @@ def plan(
     """Pure. An older record, as after a restore, can lack a server too."""
     for record in records:
         is_former = any(one.uid == machine.uid for one in record.former)
-        if record.server(machine) is None and (is_former or record.revision > cached.revision):
+        is_absent = record.server(machine) is None
+        if machine.uid in record.giving_up or (
+            is_absent and (is_former or record.revision > cached.revision)
+        ):
             text = "stop and disable all services: the cluster has given this server up"
-            stopped = replace(machine, given_up_by=tuple(one.name for one in record.servers))
+            others = tuple(one.name for one in record.servers if one.uid not in record.giving_up)
+            stopped = replace(machine, given_up_by=others)
+            # The MDS first: after a boot, the gateways then cannot open the outdated volumes.
+            units = tuple(dict.fromkeys((layout.MDS, *reversed(_units(applied)))))
             return [
-                Step(text, reset_actions.stop, tuple(reversed(_units(applied)))),
+                Step(text, reset_actions.stop, units),
                 Step(stopped.way_back, Actions.save_machine, stopped),
             ]
     return []
@@ -52,14 +61,29 @@ def steps() -> list[Step]:
     )
 
 
+def may_be_survivor(cluster: Cluster | None) -> bool:
+    """Whether former servers could have a quorum of their own, and return."""
+    return bool(cluster and len(cluster.former) > 1 and len(cluster.servers) < SERVERS)
+
+
 def _records(machine: Machine, cached: Cluster) -> Iterator[Cluster]:
-    """From each other server, because one of them may have been given up too."""
+    """From each other server, because one of them may have been given up too.
+
+    Former servers count only with a later record, which `recover old-servers` gives them.
+    """
+    addresses_in_use = {one.address for one in cached.servers}
+    former = [one for one in cached.former if one.address not in addresses_in_use]
+    yield from (one for one in _read(former) if one.revision > cached.revision)
+    yield from _read([one for one in cached.servers if one.uid != machine.uid])
+
+
+def _read(servers: Iterable[Server]) -> Iterator[Cluster]:
     request = et.RangeRequest(
         key=Keys(adoption.etcd_of("mds")[1]).record(Space.CLUSTER, backup.SETUP_RECORD)
     )
-    for other in (one for one in cached.servers if one.uid != machine.uid):
+    for server in servers:
         with contextlib.suppress(CopygateError):
-            for found in etcd.call([other], "KV/Range", request, et.RangeResponse).kvs:
+            for found in etcd.call([server], "KV/Range", request, et.RangeResponse).kvs:
                 if value := seal.unseal(Space.CLUSTER, backup.SETUP_RECORD, found.value):
                     yield state.decode(sec.SetupRecord.FromString(value))
 
@@ -77,21 +101,41 @@ def return_steps() -> list[Step]:
     replace(machine, given_up_by=()).check_nothing_pending()
     if not addresses.has_link(machine.address):
         raise survey.link_is_down(machine.address)
-    if survey.running([one for one in local.cluster.servers if one.name in machine.given_up_by]):
-        machine.check_nothing_pending()
-    return plan_return(machine, local.applied)
+    known = (*local.cluster.servers, *local.cluster.former)
+    others = [one for one in known if one.name in machine.given_up_by and one.uid != machine.uid]
+    if running := " and ".join(survey.running(others)):
+        raise BusyError(
+            f"the side of {running} still runs", hint=f"turn {running} off, and repeat this command"
+        )
+    return plan_return(observe(Request(repairs=False), asks_cluster=False), machine)
 
 
-def plan_return(machine: Machine, applied: Applied) -> list[Step]:
-    """Pure. No start waits, because the quorum needs another server that was given up."""
-    others = " and ".join(machine.given_up_by)
+def plan_return(facts: Facts, machine: Machine) -> list[Step]:
+    """Pure. No start waits, because the quorum needs another server that was given up.
+
+    The survivor leaves the configuration first, so that no service asks it if it starts again.
+    """
+    others, survivor = " and ".join(machine.given_up_by), machine.given_up_by[0]
     loss = (
         f"This returns to the data from before {others} continued without this server, and "
-        f"discards all that was written there since. Keep {others} turned off. Run this command on "
-        "each server that was given up, then replace the rest as `copygate status` advises, "
-        "reinstalled and with empty disks."
+        f"discards all that was written there since. Keep {others} turned off, and any further "
+        "machine that has had contact with that side. Run this command on each server that was "
+        "given up, then replace the rest, reinstalled and with empty disks."
     )
-    starts = (Step(f"enable and start {u}", from_disks_actions.launch, u) for u in _units(applied))
+    draft = Draft(facts, machine)
+    draft.add("set the copies of the metadata aside", actions.set_copies_aside)
+    if (server := draft.cluster.named(survivor)) and server != draft.server:
+        # `machine replace` rebuilds the replicas only of disks that the record still counts.
+        gone = replace(server, keeps_disks=True)
+        servers = tuple(gone if one == server else one for one in draft.cluster.servers)
+        revision = max(facts.now_s, draft.cluster.revision + 1)  # above the survivor's
+        draft.cluster = replace(draft.cluster, servers=servers, revision=revision).without(survivor)
+    draft.keep_copy()
+    draft.write_files()
+    for unit in _units(facts.applied):
+        draft.add(f"enable and start {unit}", from_disks_actions.launch, unit)
+    if (own := draft.server) and not draft.cluster.named(survivor):
+        draft.add(f"give up {survivor}", actions.exclude, own, draft.cluster, survivor)
     back = replace(machine, given_up_by=())
-    first, *rest = *starts, Step("record that this server is back", Actions.save_machine, back)
-    return [first.confirmed(loss), *rest]
+    draft.add("record that this server is back", Actions.save_machine, back)
+    return [draft.steps[0].confirmed(loss), *draft.steps[1:]]
