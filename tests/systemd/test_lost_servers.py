@@ -76,6 +76,10 @@ def lose_system_disk(network, old, other, load):
     new_token, rejoin = manual("A system disk")
     before = disk_ids(other)
     other.run(f"qemu-io -f raw -c 'write -P 9 1G {BULK}' {URI}")
+    # After a power cut, a replica can need all that was written since its last checkpoint.
+    other.await_health()
+    old.run("systemctl restart 'copygate-chunkserver@*'")
+    other.await_health()
     [new] = reinstall(network, old)
     other.copygate("volume create meanwhile 1G")
     guest(other, "write", 2)

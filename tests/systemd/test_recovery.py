@@ -29,6 +29,7 @@ def newest_copy(servers, directory):
 
 def empty_etcd(servers):
     delete, serve = scripts("recovery.md", "A file system's metadata")
+    servers[0].run("command -v etcdctl || apt-get install --yes etcd-client")
     servers[0].run(delete + delete.replace("copygate-fs/", "copygate/"))
     server, copy = newest_copy(servers, "mds")
     server.copygate(f"mds restore {copy}")

@@ -259,8 +259,10 @@ def test_life_of_a_cluster(network):
             assert len(two.copygate("backup list /mnt/backups")) == 2
 
             [new] = network.add(1)
-            assert "machine replace node1" in new.refusal(JOIN, token)
-            assert new.copygate(f"{JOIN} --replace node1")["survives_machine_loss"]
+            refusal = new.refusal(JOIN, token)
+            assert "machine replace node1" in refusal
+            token = two.follow(refusal, "machine token")["token"]
+            assert new.copygate(f"{JOIN} --replace node1", token)["survives_machine_loss"]
             assert len(new.status()["chunkservers"]) == 3 * DISKS
             two.cut()
             load.check()
