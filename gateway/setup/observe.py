@@ -221,6 +221,8 @@ def _remote(request: Request, local: state.Local, identities: frozenset[str]) ->
     if not (local.servers and identities & {"token", "machine"}):
         return None
     machine = local.machine
+    if machine and machine.given_up_by:  # a denial would hide the advice for this server
+        return None
     try:
         with state.session(local.servers, "token", "machine") as mds:
             cluster, ahead_s = state.fetch(mds)

@@ -19,7 +19,7 @@ from support.setup_facts import (
 )
 
 from gateway.errors import CopygateError
-from gateway.setup import layout, summary
+from gateway.setup import layout, observe, state, summary
 from gateway.setup.etcd import plan as etcd_plan
 from gateway.setup.etcd import repair as etcd_repair
 from gateway.setup.from_disks import plan as from_disks
@@ -185,6 +185,16 @@ def given_up():
         old,
         old_servers.plan(old.machine, old.applied, old.cached, [old.cached.without("node3")])[-1],
     )
+
+
+def test_given_up_server_gets_its_advice_instead_of_a_denial(monkeypatch):
+    facts = given_up()
+    monkeypatch.setattr(state, "session", lambda *_: pytest.fail("it has asked the cluster"))
+    local = state.Local(facts.machine, facts.applied, facts.cached, ())
+    answer = observe._remote(JOIN, local, frozenset({"machine"}))
+    with pytest.raises(CopygateError) as refusal:
+        plan(JOIN, replace(facts, remote=answer))
+    assert "machine reset" in refusal.value.hint
 
 
 def test_given_up_server_returns_with_all_services_after_a_confirmation():
