@@ -40,7 +40,7 @@ def plan(
             text = "stop and disable all services: the cluster has given this server up"
             others = tuple(one.name for one in record.servers if one.uid not in record.giving_up)
             stopped = replace(machine, given_up_by=others)
-            # The MDS first: after a boot, the gateways then cannot open the outdated volumes.
+            # The MDS first, because after a boot the gateways need it to open the outdated volumes.
             units = tuple(dict.fromkeys((layout.MDS, *reversed(_units(applied)))))
             return [
                 Step(text, reset_actions.stop, units),
