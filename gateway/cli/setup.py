@@ -179,6 +179,18 @@ def follow(app: App) -> None:
     run.follow()
 
 
+@setup.command("check-server", hidden=True)
+def check_server() -> int:
+    """Exit with status 77 if the cluster has given this server up. It precedes the MDS."""
+    from gateway.setup import layout  # noqa: PLC0415 - slow import
+    from gateway.setup.old_servers import plan  # noqa: PLC0415 - slow import
+
+    if not plan.steps():
+        return 0
+    click.echo("the cluster has given this server up; see: copygate recover")
+    return layout.GIVEN_UP
+
+
 @setup.command(hidden=True)
 @click.argument("own")
 @click.argument("servers")

@@ -27,6 +27,8 @@ ETC, UNITS = "/etc/copygate", "/etc/systemd/system"
 CONFIG, ENVIRONMENT = f"{ETC}/copygate.toml", f"{ETC}/environment"
 ETCD_CA, ETCD_PEM = f"{ETC}/etcd/ca.pem", f"{ETC}/etcd/member.pem"
 DROP_IN = "50-setup.conf"
+GIVEN_UP = 77
+"""The exit status of `setup check-server`."""
 UP_GATEWAY = f"{DATA}/gateway-name"
 S3_ENV = "backup.env"
 SHARED = {
@@ -106,7 +108,15 @@ def files(machine: Machine, cluster: Cluster, facts: Facts) -> dict[str, str]:
         if cluster.has_own_etcd:
             wanted[ETCD_CA] = cluster.secrets.etcd_certificate
             wanted[f"{ETC}/etcd/member.env"] = _etcd_variables(server)
+            wanted[_drop_in(MDS)] = _start_condition(facts.command)
     return wanted
+
+
+def _start_condition(command: str) -> str:
+    """A server that was given up while it was off must not serve. An error stops no MDS."""
+    check = with_command("/opt/copygate/bin/copygate setup check-server", Path(command))
+    shell = f"""/bin/sh -c '"$$@"; [ $$? != {GIVEN_UP} ]' -"""
+    return f"{_HEADER}[Service]\nExecCondition=+{shell} {check}\n"
 
 
 def _drop_in(unit: str) -> str:

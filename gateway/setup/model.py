@@ -226,6 +226,12 @@ class Cluster:
         last = next((one for one in reversed(self.former) if one.name == name), None)
         return last is not None and not last.keeps_disks
 
+    @property
+    def awaited(self) -> list[str]:
+        """The former servers whose disks the cluster still counts on."""
+        names = {one.name for one in self.former if len(self.servers) < SERVERS}
+        return sorted(n for n in names if not (self.named(n) or self.has_given_up_disks(n)))
+
     def has_vote(self, server: Server) -> bool:
         """In etcd. The second server gets it when the third joins, also after a recovery."""
         return server == self.servers[0] or (self.has_three and len(self.servers) == SERVERS)

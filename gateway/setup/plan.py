@@ -24,6 +24,7 @@ from gateway.setup.model import (
     Request,
     Server,
 )
+from gateway.setup.old_servers import actions as old_servers_actions
 from gateway.setup.remove import plan as remove
 from gateway.setup.step import Step
 
@@ -222,6 +223,9 @@ class _Planner(Draft):
             self.add(text, Actions.found, machine)
             self.store("store the cluster's record", cluster)
         elif facts.remote and self.stored < cluster.revision:
+            for name in cluster.awaited:  # `recover old-servers` has ended without a quorum
+                if facts.remote.cluster.named(name):
+                    self.add(f"give up {name}", old_servers_actions.lock_out, cluster, name)
             # With its own revision, so that a server with a newer copy replaces it in turn.
             self.add("store the cluster's record again", Actions.store, cluster, self.stored)
             self.stored = cluster.revision

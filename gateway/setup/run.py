@@ -291,7 +291,7 @@ def follow() -> None:
             local = state.load()
             machine = local.machine
             is_done = machine is not None and machine.is_done and not machine.given_up_by
-            # A survivor asks before it waits for its MDS, or it could serve outdated data first.
+            # A survivor's own MDS reports no change, so it asks the former servers.
             is_left = is_done and old_servers.may_be_survivor(local.cluster) and old_servers.steps()
             revision = _revision(local) if is_done and not is_left else None
             if is_done and (revision is None or revision != followed) and old_servers.steps():

@@ -29,26 +29,20 @@ def _of_exports(status: Status) -> Iterator[tuple[str, str]]:
     yield from ((one.what, one.hint) for one in problems if one.code == "path_lost")
 
 
-def _awaited(cluster: Cluster) -> list[str]:
-    """The former servers whose disks the cluster still counts on."""
-    names = {one.name for one in cluster.former if len(cluster.servers) < SERVERS}
-    return sorted(n for n in names if not (cluster.named(n) or cluster.has_given_up_disks(n)))
-
-
 def with_former_servers(status: Status, cluster: Cluster) -> Status:
     """The MDS takes a server that was given up for one that is down, and advises starting it."""
     better = {
         outages.remedy(status, one): f"keep {one.machine} turned off, because the cluster has "
         f"continued without it; {outages.replacement(status, one)}"
         for one in outages.find(status)
-        if one.is_dead and one.machine in _awaited(cluster)
+        if one.is_dead and one.machine in cluster.awaited
     }
     return replace(status, next=tuple(better.get(step, step) for step in status.next))
 
 
 def missing_servers(cluster: Cluster, status: Status) -> Iterator[str]:
     yield "  there are fewer than three servers; to add one: copygate machine token"
-    for name in _awaited(cluster):
+    for name in cluster.awaited:
         kept = [one for one in status.chunkservers if one.server == name and not one.retiring]
         if disks := " ".join(f"--disk {one.data.removesuffix('/copygate')}" for one in kept):
             yield f"  on the reinstalled {name}: copygate machine replace {name} {disks}"
@@ -61,7 +55,10 @@ def describe(cluster: Cluster, status: Status | None) -> list[str]:
             f"{cluster.servers[0].name}: copygate recover from-disks --finish"
         ]
     if status is None:
-        return ["No metadata server answers. Start the other machines, and see `copygate status`."]
+        off = f" except {' and '.join(cluster.awaited)}" if cluster.awaited else ""
+        return [
+            f"No metadata server answers. Start the other machines{off}, and see `copygate status`."
+        ]
     if is_redundant(cluster, status):
         lines = [
             "The cluster survives the loss of any one machine or disk, and a power cut of all."

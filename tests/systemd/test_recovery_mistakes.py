@@ -2,6 +2,7 @@
 """The likeliest mistakes with the recovery commands, undone by following their messages."""
 
 import re
+import time
 
 import pytest
 from support.machine_recovery import DISKS, SETUP, guest, manual, reinstall
@@ -11,6 +12,7 @@ from support.waiting import LIMIT_S, wait_until
 
 pytestmark = pytest.mark.timeout(30 * LIMIT_S)
 
+IS_LOCKED_OUT = 'users=$(copygate user list) && ! echo "$users" | grep node1'
 TERMINAL = "import pty, sys; sys.exit(pty.spawn(['copygate', *sys.argv[1:]]) != 0)"
 
 
@@ -48,7 +50,26 @@ def await_stop(machine, given_up_by):
     assert not machine.succeeds("pgrep -u copygate")
 
 
-def test_servers_that_were_only_unreachable_get_their_data_back(network):
+def take_back(old):
+    return old.follow(old.advice(), "recover old-servers", "--yes")["summary"]
+
+
+def together(two, three):
+    each([two, three], take_back)
+    assert two.succeeds(IS_LOCKED_OUT)
+
+
+def apart(two, three):
+    """Neither command meets the other server."""
+    take_back(two)
+    two.cut()
+    assert "except node1" in take_back(three)[0]
+    boot(two)
+    wait_until(lambda: two.succeeds(IS_LOCKED_OUT), "the revocation", interval=2, limits=3)
+
+
+@pytest.mark.parametrize("return_of", [together, apart])
+def test_servers_that_were_only_unreachable_get_their_data_back(network, return_of):
     give_up = manual("Two servers")[1]
     resume, new_token, replace = manual("Return to the servers that were given up")
     with network:
@@ -82,15 +103,19 @@ def test_servers_that_were_only_unreachable_get_their_data_back(network):
 
         one.cut()
         assert "--yes" in two.refusal(resume)
-        each(majority, lambda old: old.follow(old.advice(), "recover old-servers", "--yes"))
+        return_of(*majority)
         guest(two, "read", 2)
         two.copygate("volume info late")
         for advice in (two.advice(), "\n".join(two.status()["next"])):
             assert "keep node1 turned off" in advice
             assert "start machine" not in advice
 
+        booted_s = int(time.time())
         boot(one)  # by mistake
         await_stop(one, "node2")
+        log = one.run(f"journalctl --since @{booted_s} -u copygate-mds").stdout
+        assert "has given this server up" in log
+        assert "MDS ready" not in log
         guest(two, "read", 4, first=512)
         guest(two, "write", 4, first=512)
 

@@ -131,7 +131,8 @@ REASONS = {
     "fs unmount": "the checkers end their mounts with signals, which includes the worse case",
     "mds migrate": "it works on stopped servers, and a campaign keeps its kind of store",
     "nbd upgrade": "it replaces a process and changes no stored state",
-    "setup, setup duty, setup follow, check-disk, report unit-result, machine report-disks": (
+    "setup, setup check-server, setup duty, setup follow, check-disk, report unit-result, "
+    "machine report-disks": (
         "they need machines with systemd, which only tests/systemd has"
     ),
     "disk add, disk remove, disk replace, machine remove, machine replace, machine reset, "

@@ -216,6 +216,21 @@ def test_returning_server_forgets_the_survivor_before_it_starts_and_outranks_it(
     assert ([one.name for one in record.former], record.revision) == (["node1"], 10**9)
 
 
+def test_follower_locks_the_survivor_out_if_the_return_had_no_quorum():
+    facts = replace(given_up(), now_s=10**9)
+    steps = old_servers.plan_return(facts, facts.machine)
+    record = steps[names(steps).index("keep_copy")].arguments[0]
+    assert "except node1" in summary.describe(record, None)[0]
+    back = replace(member(remote(3)), cached=record)
+    follows = [step for step in plan(Request(), back) if step.name in ("lock_out", "store")]
+    assert [(step.name, step.arguments[0]) for step in follows] == [
+        ("lock_out", record),
+        ("store", record),
+    ]
+    assert follows[0].arguments[1] == "node1"
+    assert "lock_out" not in names(plan(Request(), replace(back, remote=Remote(record))))
+
+
 @pytest.mark.parametrize("is_rebuild", [False, True])
 def test_reset_keeps_the_disks_of_a_given_up_server_and_of_a_rebuild(is_rebuild):
     facts = rebuilding() if is_rebuild else given_up()

@@ -20,10 +20,7 @@ def set_copies_aside(_actions: Actions) -> None:
 
 
 def exclude(actions: Actions, own: Server, cluster: Cluster, survivor: str) -> None:
-    """This needs the quorum, so the server that returns last does it.
-
-    The survivor's etcd would otherwise stop the members of these servers again.
-    """
+    """This needs the quorum. If the other server is off, a follower does it later."""
 
     def check_started() -> None:  # so that of two simultaneous commands, one sees the other
         if not survey.running([own]):
@@ -35,9 +32,17 @@ def exclude(actions: Actions, own: Server, cluster: Cluster, survivor: str) -> N
         for other in others:
             actions.notice(f"to finish, run on {other.name}: copygate recover old-servers")
         return
-    actions.prune_etcd(cluster)
+    lock_out(actions, cluster, survivor)
     with session("machine") as mds:
         patiently(lambda: _store_if_newer(mds, cluster))
+
+
+def lock_out(actions: Actions, cluster: Cluster, survivor: str) -> None:
+    """The survivor's etcd would otherwise stop the members of these servers again.
+
+    Call it before the record is stored, because the older record shows that it is still due.
+    """
+    actions.prune_etcd(cluster)
     actions.revoke(survivor)
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
 from gateway.errors import BusyError, CopygateError, InvalidArgumentError
@@ -40,7 +41,7 @@ def plan(
             text = "stop and disable all services: the cluster has given this server up"
             others = tuple(one.name for one in record.servers if one.uid not in record.giving_up)
             stopped = replace(machine, given_up_by=others)
-            # The MDS first, because after a boot the gateways need it to open the outdated volumes.
+            # The MDS first, because the gateways need it to open the outdated volumes.
             units = tuple(dict.fromkeys((layout.MDS, *reversed(_units(applied)))))
             return [
                 Step(text, reset_actions.stop, units),
@@ -54,11 +55,9 @@ def steps() -> list[Step]:
     machine, cached = local.machine, local.cluster
     if not (machine and cached and cached.has_own_etcd and cached.server(machine)):
         return []
-    return (
-        []
-        if machine.given_up_by
-        else plan(machine, local.applied, cached, _records(machine, cached))
-    )
+    if machine.given_up_by or not machine.is_done:
+        return []
+    return plan(machine, local.applied, cached, _records(machine, cached))
 
 
 def may_be_survivor(cluster: Cluster | None) -> bool:
@@ -72,20 +71,23 @@ def _records(machine: Machine, cached: Cluster) -> Iterator[Cluster]:
     Former servers count only with a later record, which `recover old-servers` gives them.
     """
     addresses_in_use = {one.address for one in cached.servers}
-    former = [one for one in cached.former if one.address not in addresses_in_use]
-    yield from (one for one in _read(former) if one.revision > cached.revision)
-    yield from _read([one for one in cached.servers if one.uid != machine.uid])
+    asked = [one for one in cached.former if one.address not in addresses_in_use]
+    asked += [one for one in cached.servers if one.uid != machine.uid]
+    with ThreadPoolExecutor(2 * SERVERS) as pool:  # the start of the MDS waits for this
+        for server, record in zip(asked, pool.map(_read, asked), strict=True):
+            if record and (server in cached.servers or record.revision > cached.revision):
+                yield record
 
 
-def _read(servers: Iterable[Server]) -> Iterator[Cluster]:
+def _read(server: Server) -> Cluster | None:
     request = et.RangeRequest(
         key=Keys(adoption.etcd_of("mds")[1]).record(Space.CLUSTER, backup.SETUP_RECORD)
     )
-    for server in servers:
-        with contextlib.suppress(CopygateError):
-            for found in etcd.call([server], "KV/Range", request, et.RangeResponse).kvs:
-                if value := seal.unseal(Space.CLUSTER, backup.SETUP_RECORD, found.value):
-                    yield state.decode(sec.SetupRecord.FromString(value))
+    with contextlib.suppress(CopygateError):
+        for found in etcd.call([server], "KV/Range", request, et.RangeResponse).kvs:
+            if value := seal.unseal(Space.CLUSTER, backup.SETUP_RECORD, found.value):
+                return state.decode(sec.SetupRecord.FromString(value))
+    return None
 
 
 def _units(applied: Applied) -> list[str]:

@@ -152,6 +152,7 @@ NOT_RUN = {
     "needs a mail server": ("report mail",),
     "needs systemd": (
         *("check-disk", "report unit-result", "setup", "setup duty", "setup follow"),
+        "setup check-server",
         *("disk add", "disk remove", "disk replace", "cluster replace-secrets"),
         *("machine remove", "machine replace", "machine reset", "machine restart"),
         *("machine set-address", "machine token", "recover", "recover etcd"),
