@@ -51,6 +51,7 @@ class Site:
         self._servers = _numbered("mds", layout.machines)
         self._members = _numbered("etcd", layout.machines) if layout.machines > 1 else []
         self._mds = self._addresses(self._servers, _MDS)
+        self._written = None
         self._daemons = {host: [] for host in namespaces(layout)}
 
     def close(self):
@@ -131,6 +132,7 @@ class Site:
         return self.copygate("iscsi", *words, "--run-dir", self.sockets / gateway)
 
     def create_volumes(self, clients):
+        self._written = clients[0]
         argv = [sys.executable, "-P", "-m", "chaos.availability.volumes", self._mds, *clients]
         run(*argv, env={"PYTHONPATH": str(ROOT / "tests")})
 
@@ -150,7 +152,16 @@ class Site:
             return self._leading_mds()
         if part == "etcd member":
             return [host for host in self._members if self._leads_etcd(host)]
-        return [{"chunkserver": "cs1", "gateway": "gw1"}[part]]
+        return self._leading_chunkserver() if part == "chunkserver" else ["gw1"]
+
+    def _leading_chunkserver(self):
+        """Of the block that the first client overwrites all the time."""
+        if self._written is None:
+            return ["cs1"]
+        found = json.loads(self.copygate("volume", "locate", self._written, "0", "--json").stdout)
+        [address] = [m["address"] for m in found["copyset"]["members"] if m["role"] == "leader"]
+        hosts = _numbered("cs", self._machines)
+        return [host for host in hosts if self._addresses([host], _CHUNKSERVER) == address]
 
     def _etcdctl(self, hosts, *words):
         endpoints = f"--endpoints={self._addresses(hosts, _ETCD, 'http://')}"
