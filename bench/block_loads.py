@@ -55,7 +55,7 @@ class Load:
         """The load in words, without the table's subject."""
         size = f"{self.kib} KiB" if self.kib < 1024 else f"{self.kib // 1024} MiB"
         pattern = {
-            "read": "sequential read",
+            "read": "cached sequential read" if self.cached else "sequential read",
             "write": "sequential overwrite",
             "randread": "cached random read" if self.cached else "random read",
             "randwrite": "random write",

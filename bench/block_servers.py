@@ -43,7 +43,9 @@ class Server:
             "tail_factor": result.latency_us["p99"] / (1e6 * job.depth / result.iops),
             "written_bytes": result.written_bytes,
             "disk_read_bytes": after.device_read_bytes - before.device_read_bytes,
-            "disturbance": result.disturbance,
+            "cpu_us": result.machine_us,
+            "disturbance": result.disturbance
+            + (after.stolen_s - before.stolen_s) / (after.at - before.at),
         }
         if "max" in result.latency_us:
             figures["longest_ms"] = result.latency_us["max"] / 1000

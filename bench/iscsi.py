@@ -45,7 +45,8 @@ _TUNED = {
 _UNITS = {"k": 10, "m": 20, "g": 30}
 
 
-def _bytes(size: str) -> int:
+def in_bytes(size: str) -> int:
+    """A size in the form of fio."""
     return int(size) if size.isdigit() else int(size[:-1]) << _UNITS[size[-1]]
 
 
@@ -60,25 +61,25 @@ def load_command(
 ) -> list[str]:
     """`seconds` None: the span once, in order. A request is sent as `parts` commands."""
     order = "random" if job.rw.startswith("rand") else "sequential"
-    words = ["write" if "write" in job.rw else "read", order, f"{_bytes(job.block)}/{parts}"]
-    words += [str(job.depth), str(_bytes(job.span))]
+    words = [job.rw.removeprefix("rand"), order, f"{in_bytes(job.block)}/{parts}"]
+    words += [str(job.depth), str(in_bytes(job.span))]
     return [str(program), *words, "once" if seconds is None else str(seconds), *urls]
 
 
 def run_load(
     program: Path, urls: Sequence[str], job: Job, pids: Mapping[str, int], parts: int = 1
 ) -> Result:
-    """One timed run of the load generator, with a session to each URL."""
-    seconds = max(1, round(job.seconds or 0))
+    """One run of the load generator, with a session to each URL."""
+    seconds = max(1, round(job.seconds)) if job.seconds else None
     meter = CpuMeter(pids)
     words = load_command(program, urls, job, seconds, parts)
-    done = json.loads(run(*words, timeout=seconds + 120).stdout)
+    done = json.loads(run(*words, timeout=(seconds or 0) + 600).stdout)
     # The half second before it counts is in the meter, too.
-    ios = int(done["ios"] * (1 + 0.5 / seconds))
+    ios = int(done["ios"] * (1 + 0.5 / seconds if seconds else 1))
     cpu = meter.per_io(ios)
     machine = cpu.pop("machine")
     latency = {k: done[f"{k.replace('.', '_')}_ns"] / 1000 for k in ("p50", "p99", "p99.9")}
-    written = ios * _bytes(job.block) if "write" in job.rw else 0
+    written = ios * in_bytes(job.block) if "write" in job.rw else 0
     rates = done["iops"], done["bytes_per_second"]
     return Result(*rates, latency, cpu, machine, meter.disturbance(), written)
 
@@ -103,6 +104,7 @@ class Target:
         tuned: bool,
         ours: bool,
         env: Mapping[str, str] = CLEAN_ENV,
+        options: Sequence[str] = (),
     ) -> None:
         self._control = str(200 + number)
         port = free_port()
@@ -112,7 +114,7 @@ class Target:
         self._daemon = Daemon(
             name,
             [
-                *(which("tgtd") or "tgtd", "-f", "-C", self._control),
+                *(which("tgtd") or "tgtd", "-f", "-C", self._control, *options),
                 *("--iscsi", f"portal=127.0.0.1:{port}"),
             ],
             folder / f"tgtd{number}.log",

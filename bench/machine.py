@@ -22,7 +22,7 @@ def _output(*words: str | Path) -> str:
 
 def _versions() -> list[str]:
     found = []
-    for program in ("fio", "qemu-nbd", "nbdkit", "tgtd"):
+    for program in ("fio", "qemu-nbd", "nbdkit", "tgtd", "ceph"):
         if version := re.search(r"\d+(\.\d+)+", _output(program, "--version")):
             found.append(f"{program} {version[0]}")
     return found

@@ -19,6 +19,7 @@ from support.tools import COPYGATE, ROOT, fio_raw, run, which
 
 _TICK = os.sysconf("SC_CLK_TCK")
 _PF_KTHREAD = 0x00200000
+ENGINE = ROOT / "build/fio/fio-copygate.so"
 _SPLIT = "tests/c/volume/bench_split"
 
 
@@ -179,32 +180,36 @@ def _total(job: dict[str, Any]) -> int:
     return int(job["read"]["total_ios"] + job["write"]["total_ios"])
 
 
+def fio_with(
+    options: Sequence[str],
+    job: Job,
+    pids: Mapping[str, int],
+    workdir: Path,
+    env: Mapping[str, str] | None = None,
+) -> Result:
+    """fio with the `options` of an engine, on servers whose processes are `pids`."""
+    meter = CpuMeter(pids)
+    done = fio_raw("--name=bench", *options, *job.options(), workdir=workdir, timeout=900, env=env)
+    return _result(done, meter)
+
+
 def fio_nbd(uri: str, job: Job, pids: Mapping[str, int], workdir: Path) -> Result:
     """fio's nbd engine on a server whose processes are `pids`."""
-    meter = CpuMeter(pids)
-    done = fio_raw(
-        "--name=bench", "--ioengine=nbd", f"--uri={uri}", *job.options(), workdir=workdir,
-        timeout=900,
-    )  # fmt: skip
-    return _result(done, meter)
+    return fio_with(["--ioengine=nbd", f"--uri={uri}"], job, pids, workdir)
 
 
 def fio_engine(stack: Stack, name: str, job: Job, pids: Mapping[str, int], workdir: Path) -> Result:
     """Our own engine on a volume of a store whose processes are `pids`."""
-    options = [f"--ioengine={ROOT}/build/fio/fio-copygate.so", f"--mds={stack.mds_address}"]
-    meter = CpuMeter(pids)
-    done = fio_raw("--name=bench", *options, f"--volume={name}", *job.options(), workdir=workdir)
-    return _result(done, meter)
+    options = [f"--ioengine={ENGINE}", f"--mds={stack.mds_address}", f"--volume={name}"]
+    return fio_with(options, job, pids, workdir)
 
 
 def fio_disk(path: Path, job: Job, workdir: Path) -> Result:
     """fio on a file directly: libaio, O_DIRECT, and O_DSYNC for writes."""
-    options = ["--name=bench", "--ioengine=libaio", f"--filename={path}", "--direct=1"]
+    options = ["--ioengine=libaio", f"--filename={path}", "--direct=1"]
     if "write" in job.rw:
         options.append("--sync=dsync")
-    meter = CpuMeter({})
-    done = fio_raw(*options, *job.options(), workdir=workdir, timeout=900)
-    return _result(done, meter)
+    return fio_with(options, job, {}, workdir)
 
 
 def command_for(stack: Stack) -> list[str]:

@@ -22,11 +22,13 @@ from typing import Any
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
 
 import block_loads
+import compare_loads
 import deployed_loads
 from availability import measure_availability
 from block import BlockBench
 from catch_up import measure_catch_up
 from checksums import measure_checksums
+from compare import Comparison
 from csi import measure_csi
 from daily import measure_up
 from deployed import measure_deployed
@@ -68,6 +70,7 @@ _PARTS += (
     "floating",
     "catch-up",
     *deployed_loads.PARTS,
+    *compare_loads.PARTS,
 )
 
 
@@ -196,7 +199,17 @@ def measure_block(
         report["deployed"] |= measure_deployed(folder, arguments.build, part, *settings)
         save(arguments.output, report)
     deployed = deployed_loads.judge_deployed(report["deployed"])
-    return block_loads.judge_block(report["block"]) + deployed
+
+    def record_compared(results: block_loads.Results) -> None:
+        report["compared"] = results
+        save(arguments.output, report)
+
+    chosen = compare_loads.select(only)
+    Comparison(
+        folder, arguments.build, chosen, save=record_compared, **report["settings"]
+    ).measure()
+    compared = compare_loads.judge_compared(report["compared"])
+    return block_loads.judge_block(report["block"]) + deployed + compared
 
 
 def options() -> argparse.Namespace:
@@ -232,7 +245,7 @@ def main() -> int:
     details: dict[str, Any] = {}
     settings = {name: getattr(arguments, name) for name in ("rounds", "seconds", "quick")}
     report = {"machine": about, "settings": settings, "details": details}
-    report |= {"block": {}, "deployed": {}}
+    report |= {"block": {}, "deployed": {}, "compared": {}}
     try:
         targets = measure_block(folder, only, arguments, report)
         if not only or only & {"random", "sequential"}:

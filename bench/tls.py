@@ -29,7 +29,7 @@ _LOADS = {
 
 
 @contextlib.contextmanager
-def over_tcp(stack: Stack) -> Iterator[None]:
+def over_tcp(stack: Stack, size: str = "1G") -> Iterator[None]:
     """Runs `stack` as if each process had a machine of its own.
 
     A chunkserver offers a Unix socket to callers on its machine, unless the name is taken.
@@ -39,7 +39,7 @@ def over_tcp(stack: Stack) -> Iterator[None]:
             taken = held.enter_context(socket.socket(socket.AF_UNIX))
             taken.bind(f"\0copygate-rpc/127.0.0.1:{port}")
         held.enter_context(stack)
-        stack.create_volume("bench", "1G")
+        stack.create_volume("bench", size)
         yield
 
 

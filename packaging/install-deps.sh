@@ -33,7 +33,7 @@ declare -A packages=(
     [image]="buildah mmdebstrap"
     [packages]="buildah curl mmdebstrap runc systemd-container"
     [bench]="zstd strace valgrind tgt libiscsi-dev iproute2 moosefs-master moosefs-chunkserver moosefs-client
-             ceph-common ceph-base ceph-mon ceph-osd tgt-rbd chromium
+             ceph-common ceph-base ceph-mon ceph-osd libtcmalloc-minimal4 tgt-rbd chromium
              keepalived nftables etcd-server etcd-client"
 )
 

@@ -82,6 +82,8 @@ def keyring_entry(name, **capabilities):
 class Ceph:
     """`mon` and `osds[i]` are Daemons. Only a `durable` OSD keeps its data when it is killed."""
 
+    placement_groups = 8
+
     def __init__(self, folder, osds=1, durable=False, address="127.0.0.1"):
         self.address = address
         self.folder = Path(folder).resolve()
@@ -179,6 +181,9 @@ class Ceph:
         ]
         (self.folder / "keyring").write_text("".join(entries))
 
+    def _make_osd_directory(self, path):
+        path.mkdir()
+
     def start(self):
         """Creates the cluster. The pool takes IO afterwards."""
         self._configure()
@@ -189,13 +194,13 @@ class Ceph:
         self.mon.start()
         for number, osd in enumerate(self.osds):
             identity = uuid.uuid4()
-            (self.folder / f"osd-{number}").mkdir()
+            self._make_osd_directory(self.folder / f"osd-{number}")
             self.ceph("osd", "new", identity, number)
             self._run("ceph-osd", "-i", number, "--mkfs", "--osd-uuid", identity)
             osd.launch()
         for osd in self.osds:
             osd.wait_ready()
-        self.ceph("osd", "pool", "create", POOL, 8)
+        self.ceph("osd", "pool", "create", POOL, self.placement_groups)
         self.rbd("pool", "init", POOL)
         return self
 

@@ -95,14 +95,16 @@ def fio(
     )
 
 
-def fio_raw(*options: str, workdir: Path, timeout: float = 2 * LIMIT_S) -> dict[str, Any]:
+def fio_raw(
+    *options: str, workdir: Path, timeout: float = 2 * LIMIT_S, env: Mapping[str, str] | None = None
+) -> dict[str, Any]:
     """Runs fio with one job; returns the job's part of its JSON report. Raises on any IO error."""
     report = workdir / f"fio-{time.monotonic_ns()}.json"
     # No status files in the caller's folder: fio writes verify state next to where it runs.
     words: Sequence[str] = [which("fio") or "fio", *options, "--output-format=json"]
     words = [*words, f"--output={report}", "--verify_state_save=0"]
     done = subprocess.run(
-        words, capture_output=True, timeout=timeout, check=False, cwd=workdir, text=True
+        words, capture_output=True, timeout=timeout, check=False, cwd=workdir, text=True, env=env
     )
     text = report.read_text() if report.exists() else ""
     if done.returncode != 0:

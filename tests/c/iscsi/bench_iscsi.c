@@ -3,7 +3,8 @@
 // Load on iSCSI LUNs: fio in Debian is built without its iscsi engine, and iscsi-perf only reads.
 // One session per URL, all driven by one thread; prints one JSON object.
 //
-// Usage: bench_iscsi read|write random|sequential BLOCK[/PARTS] DEPTH SPAN SECONDS URL...
+// Usage: bench_iscsi read|write|rw random|sequential BLOCK[/PARTS] DEPTH SPAN SECONDS URL...
+//   rw: 70 % reads; the latencies are those of the writes
 //   BLOCK, SPAN: bytes; DEPTH: requests in flight per session
 //   PARTS: a request is sent as so many commands at once, and ends with the last of them
 //   SECONDS: or "once": each block of SPAN once, in order
@@ -36,6 +37,7 @@ struct command {
     struct session *session;
     struct scsi_iovec iov[PARTS_MAX];
     unsigned unanswered; // parts
+    bool writes;
     uint64_t began_ns;
 };
 
@@ -49,7 +51,7 @@ struct session {
     struct command commands[DEPTH_MAX];
 };
 
-static bool writes;
+static unsigned write_percent;
 static bool random_order;
 static bool once;
 static uint32_t block;
@@ -57,6 +59,7 @@ static unsigned parts = 1;
 static uint64_t blocks;
 static uint64_t counted_from_ns;
 static uint64_t ends_ns;
+static uint64_t ios;
 static struct cg_histogram latency;
 
 static _Noreturn void fail(const char *what, const char *why) {
@@ -64,14 +67,11 @@ static _Noreturn void fail(const char *what, const char *why) {
     exit(1);
 }
 
-static uint64_t next_block(struct session *session) {
-    if (!random_order) {
-        return session->next++ % blocks;
-    }
+static uint64_t next_random(struct session *session) {
     session->random ^= session->random << 13;
     session->random ^= session->random >> 7;
     session->random ^= session->random << 17;
-    return session->random % blocks;
+    return session->random;
 }
 
 static void submit(struct command *command);
@@ -80,9 +80,9 @@ static void on_done(struct iscsi_context *iscsi, int status, void *data, void *u
     struct scsi_task *task = data;
     struct command *command = user;
     if (status != SCSI_STATUS_GOOD) {
-        fail(writes ? "write" : "read", iscsi_get_error(iscsi));
+        fail(command->writes ? "write" : "read", iscsi_get_error(iscsi));
     }
-    if (!writes && task->residual_status != SCSI_RESIDUAL_NO_RESIDUAL) {
+    if (!command->writes && task->residual_status != SCSI_RESIDUAL_NO_RESIDUAL) {
         fail("read", "fewer bytes than asked for");
     }
     scsi_free_scsi_task(task);
@@ -91,7 +91,10 @@ static void on_done(struct iscsi_context *iscsi, int status, void *data, void *u
     }
     uint64_t now = cg_now_ns();
     if (command->began_ns >= counted_from_ns && now <= ends_ns) {
-        cg_histogram_add(&latency, now - command->began_ns);
+        ios++;
+        if (command->writes || write_percent == 0) {
+            cg_histogram_add(&latency, now - command->began_ns);
+        }
     }
     if (once ? command->session->next < blocks : now < ends_ns) {
         submit(command);
@@ -103,7 +106,7 @@ static void on_done(struct iscsi_context *iscsi, int status, void *data, void *u
 static void submit_part(struct command *command, struct scsi_iovec *iov, uint64_t lba) {
     struct session *session = command->session;
     struct scsi_task *task;
-    if (writes) {
+    if (command->writes) {
         task = iscsi_write16_task(session->iscsi, session->lun, lba, iov->iov_base, block / parts,
                                   (int)session->sector, 0, 0, 0, 0, 0, on_done, command);
     } else {
@@ -119,12 +122,13 @@ static void submit_part(struct command *command, struct scsi_iovec *iov, uint64_
 }
 
 static void submit(struct command *command) {
-    uint64_t first = next_block(command->session) * parts;
+    struct session *session = command->session;
+    uint64_t first = (random_order ? next_random(session) : session->next++) % blocks * parts;
+    command->writes = next_random(session) % 100 < write_percent;
     command->began_ns = cg_now_ns();
     command->unanswered = parts;
     for (unsigned i = 0; i < parts; i++) {
-        submit_part(command, &command->iov[i],
-                    (first + i) * (block / parts / command->session->sector));
+        submit_part(command, &command->iov[i], (first + i) * (block / parts / session->sector));
     }
 }
 
@@ -224,11 +228,11 @@ static bool choice(const char *text, const char *yes, const char *no) {
 
 int main(int argc, char **argv) {
     if (argc < 8 || argc - 7 > SESSIONS_MAX) {
-        fprintf(stderr, "usage: bench_iscsi read|write random|sequential BLOCK[/PARTS] DEPTH SPAN "
-                        "SECONDS URL...\n");
+        fprintf(stderr, "usage: bench_iscsi read|write|rw random|sequential BLOCK[/PARTS] DEPTH "
+                        "SPAN SECONDS URL...\n");
         return 2;
     }
-    writes = choice(argv[1], "write", "read");
+    write_percent = strcmp(argv[1], "rw") == 0 ? 30 : choice(argv[1], "write", "read") ? 100 : 0;
     random_order = choice(argv[2], "random", "sequential");
     char *slash = strchr(argv[3], '/');
     if (slash != NULL) {
@@ -268,8 +272,7 @@ int main(int argc, char **argv) {
         iscsi_destroy_context(sessions[i]->iscsi);
     }
     printf("{\"ios\": %" PRIu64 ", \"iops\": %.1f, \"bytes_per_second\": %.0f, \"mean_ns\": %.0f",
-           latency.count, (double)latency.count / counted_s,
-           (double)latency.count * block / counted_s,
+           ios, (double)ios / counted_s, (double)ios * block / counted_s,
            latency.count != 0 ? (double)latency.sum / (double)latency.count : 0.0);
     printf(", \"p50_ns\": %" PRIu64 ", \"p99_ns\": %" PRIu64 ", \"p99_9_ns\": %" PRIu64 "}\n",
            cg_histogram_percentile(&latency, 50), cg_histogram_percentile(&latency, 99),
