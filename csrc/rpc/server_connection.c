@@ -13,6 +13,8 @@
 
 // Receives at once before other descriptors get their turn.
 #define READS_AT_ONCE 8
+// After so many bytes, too, so that a large write reaches the disk while the next is received.
+#define BYTES_AT_ONCE (256U << 10)
 
 // So much waiting to be sent goes out at once, so that the peer has work while we go on.
 #define SEND_EARLY_BYTES (512U << 10)
@@ -81,7 +83,13 @@ static void read_requests(struct cg_connection *connection) {
         return;
     }
     connection->read_more = false;
+    uint64_t enough = connection->receiver.bytes + BYTES_AT_ONCE;
     for (int i = 0; i < READS_AT_ONCE; i++) {
+        if (connection->receiver.bytes >= enough) {
+            connection->read_more = true;
+            cg_reactor_defer_last(connection->server->reactor, &connection->work);
+            return;
+        }
         connection->receiver.paused = over_bounds(connection);
         if (connection->receiver.paused) {
             connection->read_more = true;

@@ -4,7 +4,7 @@
 // fit a message.
 #include "chunkserver/log/state.h"
 
-#define MESSAGE_BYTES_MAX   (1U << 20)
+#define MESSAGE_BYTES_MAX   (256U << 10)
 #define MESSAGE_ENTRIES_MAX 256U
 #define INFLIGHT_BYTES_MAX  (8U << 20) // to one member
 #define READ_ROUNDS_MAX     64U

@@ -114,6 +114,7 @@ static void frame_done(struct cg_rpc_call *call) {
     struct peer *peer = frame->peer;
     int status = call->status;
     peer->frames_in_flight--;
+    peer->bytes_in_flight -= (uint64_t)frame->length + frame->payload_length;
     give_frame(peer->peers, frame);
     if (status < 0) {
         peers_lost(peer, -status);
@@ -146,6 +147,7 @@ static void send_open(struct peer *peer) {
     peers->stats.messages_sent += frame->message_count;
     peers->stats.bytes_sent += (uint64_t)frame->length + frame->payload_length;
     peer->frames_in_flight++;
+    peer->bytes_in_flight += (uint64_t)frame->length + frame->payload_length;
     cg_channel_call(peer->channel, call);
 }
 
@@ -207,7 +209,9 @@ static struct peers_frame *frame_for(struct peer *peer, uint32_t bytes, uint32_t
                           frame->payload_length + payload_length > CG_RAFT_FRAME_PAYLOAD_MAX ||
                           frame->message_count == CG_RAFT_FRAME_MESSAGES_MAX ||
                           (payload_length > 0 && frame->payload_length >= PEERS_FRAME_GOAL))) {
-        if (peer->frames_in_flight >= PEERS_FRAMES_IN_FLIGHT || !peers_may_send(peer)) {
+        bool is_backed_up = peer->frames_in_flight >= PEERS_FRAMES_IN_FLIGHT &&
+                            peer->bytes_in_flight >= PEERS_BYTES_IN_FLIGHT;
+        if (is_backed_up || !peers_may_send(peer)) {
             return NULL;
         }
         send_open(peer);

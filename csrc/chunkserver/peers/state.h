@@ -13,8 +13,11 @@
 
 // Frames that the socket has not taken yet; meanwhile messages gather in the open one.
 #define PEERS_FRAMES_IN_FLIGHT 8U
-// A frame that holds this much is closed; only a single message may be longer.
-#define PEERS_FRAME_GOAL (2U << 20)
+// A frame that holds this much is closed; only a single message may be longer. A follower begins to
+// write only when it has a whole frame.
+#define PEERS_FRAME_GOAL (256U << 10)
+// Full frames may exceed PEERS_FRAMES_IN_FLIGHT, until all together have this many bytes.
+#define PEERS_BYTES_IN_FLIGHT (16U << 20)
 
 struct peers_frame {
     struct cg_rpc_call call;
@@ -61,6 +64,7 @@ struct peer {
     struct cg_rpc_call ping;
     struct peers_frame *open; // of this iteration; NULL: none
     unsigned frames_in_flight;
+    uint64_t bytes_in_flight;
     struct cg_list node; // of peers->sending, while a frame is open
 };
 

@@ -179,6 +179,10 @@ static void on_turn(void *data) {
     progress(client);
 }
 
+void bs_client_hurry(struct bs_client *client) {
+    client->put_off = PUT_OFF_MAX;
+}
+
 void bs_client_kick(struct bs_client *client) {
     client->submitted++;
     if (host_work_schedule(client->turn)) {

@@ -23,6 +23,9 @@ void bs_client_leave(struct bs_lun *lun);
 // this round goes out together, and no descriptor has to become readable for it.
 void bs_client_kick(struct bs_client *client);
 
+// After bs_client_kick: the core does not wait for the commands of further rounds.
+void bs_client_hurry(struct bs_client *client);
+
 // A command has begun: deadlines are looked after (pursuit.h) while there is any.
 void bs_client_watch(struct bs_client *client);
 

@@ -16,6 +16,9 @@
 #include "volume/home.h"
 #include "volume/outage.h"
 
+// Such a write gains nothing from sharing a message, and the disks are idle while it waits.
+#define LARGE_WRITE_BYTES (64U << 10)
+
 int bs_commands_create(struct bs_lun *lun) {
     cg_list_init(&lun->free_commands);
     cg_list_init(&lun->pursued);
@@ -158,6 +161,9 @@ void bs_command_submit(struct bs_command *command) {
     command->volume = lun->volume;
     command->sent_ns = cg_now_ns();
     bs_client_kick(lun->client);
+    if (io->op == CG_OP_WRITE && io->length >= LARGE_WRITE_BYTES) {
+        bs_client_hurry(lun->client);
+    }
     cg_submit(lun->volume, io);
 }
 
