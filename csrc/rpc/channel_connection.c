@@ -20,6 +20,9 @@
 
 // Receives at once before other descriptors get their turn.
 #define READS_AT_ONCE 16
+// After so many decrypted bytes, the loop's turn ends. Its caller then sends the next requests, so
+// the server works on them while the remaining replies are decrypted.
+#define DECRYPTED_AT_ONCE (512U << 10)
 
 static void on_ready(struct cg_watch *watch, uint32_t events);
 
@@ -376,7 +379,12 @@ void cg_channel_flush(struct cg_channel *channel) {
 }
 
 static void read_replies(struct cg_channel *channel) {
+    uint64_t enough = channel->receiver.bytes + DECRYPTED_AT_ONCE;
     for (int i = 0; i < READS_AT_ONCE; i++) {
+        if (channel->sender.tls != NULL && channel->receiver.bytes >= enough) {
+            cg_reactor_defer_last(channel->reactor, &channel->read_more);
+            return;
+        }
         int rc = channel->sender.tls != NULL
                      ? cg_receiver_read_from(&channel->receiver, cg_tls_read, channel->sender.tls)
                      : cg_receiver_read(&channel->receiver, &channel->stream);
