@@ -2,7 +2,9 @@
 """How the benchmarks judge their results, and the tables that bench/tables.py writes from them."""
 
 import importlib
+import itertools
 import json
+import math
 import sys
 from unittest import mock
 
@@ -22,7 +24,8 @@ PAGES = {
 def bench():
     """The modules of bench/ have common names, so they do not stay imported."""
     with mock.patch.object(sys, "path", [str(ROOT / "bench"), *sys.path]):
-        modules = [importlib.import_module(n) for n in ("block_loads", "tables", "deployed_loads")]
+        names = ("block_loads", "tables", "deployed_loads", "pairs", "compare_loads")
+        modules = [importlib.import_module(name) for name in names]
     for file in (ROOT / "bench").glob("*.py"):
         if getattr(sys.modules.get(file.stem), "__file__", None) == str(file):
             del sys.modules[file.stem]
@@ -234,3 +237,35 @@ def test_load_is_selected_and_judged_with_its_base(loads):
 
 def test_every_load_has_a_target_or_is_reported(loads):
     assert {goal.load for goal in loads.GOALS} == set(loads.LOADS)
+
+
+@pytest.mark.parametrize(("count", "student"), [(4, 3.182), (10, 2.262), (30, 2.045)])
+def test_interval_ignores_the_drift_that_a_round_shares(bench, count, student):
+    drift = [10.0**number for number in range(count)]
+    ours = [2 * speed * math.exp(0.1 * (-1) ** n) for n, speed in enumerate(drift)]
+    found = bench[3].ratio(runs(*ours), runs(*drift))
+    half = student * 0.1 / math.sqrt(count - 1)
+    assert found.interval == pytest.approx((2 * math.exp(-half), 2 * math.exp(half)), rel=1e-3)
+
+
+@pytest.mark.parametrize(("rates", "rounds"), [((100, 101), 4), ((100, 115), 6), ((100, 300), 16)])
+def test_rounds_alternate_and_go_on_until_the_interval_is_narrow(bench, loads, rates, rounds):
+    order, ours = [], itertools.cycle(rates)
+
+    def turn(name, rate):
+        order.append(name)
+        return {"iops": rate}
+
+    turns = {loads.OURS: lambda: turn("A", next(ours)), "peer": lambda: turn("B", 50)}
+    found = bench[3].take_turns("load", turns, 4, extends=True)
+    assert "".join(order) == "ABBA" * (rounds // 2)
+    assert [len(side) for side in found.values()] == [rounds, rounds]
+
+
+def test_paired_target_is_judged_against_its_own_contender(bench, loads):
+    compared = bench[4]
+    key = "against-ceph-iscsi-read-1m-8"
+    assert key in compared.select({"against-ceph"})
+    sides = {loads.OURS: runs(400, 400), compared.CEPH: runs(200, 200), loads.TGTD: runs(1e3, 1e3)}
+    judged = [(round(t.value, 2), t.limit, t.met) for t in compared.judge_compared({key: sides})]
+    assert judged == [(2.0, None, True), (0.4, 0.5, False)]
