@@ -5,7 +5,7 @@
 Each contender of a comparison runs three times, and the medians count. Figures of one machine mean
 little, the ratios carry over. The store lies on the disk of --folder, and so do the peers' files.
 
-    python bench/run.py                 # about two hours
+    python bench/run.py                 # several hours
     python bench/run.py --only block    # the loads that bench/tables.py needs
     python bench/run.py --quick         # shorter runs
 """
