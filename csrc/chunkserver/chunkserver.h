@@ -148,6 +148,9 @@ int cg_chunkserver_reclaim(struct cg_chunkserver *server, uint32_t pool, uint32_
 // Has a chunk forget what none of the volume's snapshots needs: `snapshots` are their numbers,
 // ascending, and `sn` the volume's when there were these. As for cg_chunkserver_reclaim; -EINVAL:
 // the numbers are not in order, or there are too many.
+//
+// The call returns when the entry is committed. The chunk then stays locked until its holes, up to
+// thousands, are punched. -EBUSY: the disk is doing that for another chunk; call again soon.
 int cg_chunkserver_prune(struct cg_chunkserver *server, uint32_t pool, uint32_t copyset,
                          uint64_t chunk, uint64_t file_id, uint64_t place, uint64_t sn,
                          const uint64_t *snapshots, uint32_t count);

@@ -134,8 +134,8 @@ static void prune(struct cg_host_call *call) {
     const struct pruned_chunk *with = call->with;
     struct cg_store *store = call->server->store;
     struct cg_copyset *copyset = cg_store_copyset(store, with->chunk.pool, with->chunk.copyset);
-    if (copyset == NULL) {
-        call->result = -EPERM;
+    if (copyset == NULL || cg_ops_pruning(store)) {
+        call->result = copyset == NULL ? -EPERM : -EBUSY;
         cg_host_finish(call);
         return;
     }

@@ -29,14 +29,18 @@ log = logging.getLogger("gateway.chunkserver")
 PARALLEL = 4
 """Deleting a chunk is a durable write: a few at once keep the log's group commit busy."""
 HEARTBEAT_DELETIONS = 256
-"""New epochs wait for the work of a heartbeat, but not for a sweep."""
+"""New epochs wait for the work of a heartbeat, but not for a sweep or a prune."""
+BUSY_FIRST_S, BUSY_LONGEST_S = 0.001, 0.05
+"""The pause before a chunk is tried again while the disk prunes another."""
 
 
 class Cleanup:
     def __init__(self, engine: Engine, mds: MdsClient) -> None:
         self._engine = engine
         self._mds = mds
-        self._slots = asyncio.Semaphore(PARALLEL)
+        self._deleting = asyncio.Semaphore(PARALLEL)
+        # IO waits for a chunk that is being pruned, and each further prune would prolong that.
+        self._pruning = asyncio.Semaphore(1)
         self._sweeps: dict[str, asyncio.Task[None]] = {}
 
     async def obey(self, server: int, response: cl.HeartbeatResponse) -> None:
@@ -47,13 +51,13 @@ class Cleanup:
             )
             log.info("deleted %d chunks that are no longer in use", len(deleted))
             self._start("delete unused chunks", partial(self._sweep_deletions, server))
-        if pruned := await self._prune(response.prunes):
-            await self._mds.prune_done(cl.PruneDoneRequest(chunkserver_id=server, done=pruned))
-            self._start("prune deleted snapshots", partial(self._sweep_prunes, server))
+        if response.prunes:
+            first = partial(self._prune_first, server, response.prunes)
+            self._start("begin to prune deleted snapshots", first)
 
     async def stop(self) -> None:
-        for task in self._sweeps.values():
-            await background.stop(task)
+        while self._sweeps:
+            await background.stop(self._sweeps.popitem()[1])
 
     def _start(self, what: str, sweep: Callable[[], Coroutine[Any, Any, None]]) -> None:
         async def run() -> None:
@@ -81,6 +85,11 @@ class Cleanup:
         if count:
             log.info("deleted %d chunks that are no longer in use", count)
 
+    async def _prune_first(self, server: int, wanted: Iterable[cl.VersionPrune]) -> None:
+        if pruned := await self._prune(wanted):
+            await self._mds.prune_done(cl.PruneDoneRequest(chunkserver_id=server, done=pruned))
+            self._start("prune deleted snapshots", partial(self._sweep_prunes, server))
+
     async def _sweep_prunes(self, server: int) -> None:
         page = cl.PruneDoneResponse(position=b"")
         while page.HasField("position"):
@@ -101,7 +110,7 @@ class Cleanup:
                 chunk.logical_pool_id, chunk.copyset_id, chunk.chunk_id, **_owner(chunk)
             )
 
-        return await self._do_each(chunks, delete, "delete")
+        return await self._do_each(chunks, delete, "delete", self._deleting)
 
     async def _prune(self, wanted: Iterable[cl.VersionPrune]) -> list[cl.VersionPrune]:
         def prune(one: cl.VersionPrune, chunk: cl.ChunkId) -> None:
@@ -111,20 +120,24 @@ class Cleanup:
         found = []
         for one in wanted:
             what = "prune deleted snapshots from"
-            if done := await self._do_each(one.chunks, partial(prune, one), what):
+            if done := await self._do_each(one.chunks, partial(prune, one), what, self._pruning):
                 found.append(cl.VersionPrune(seq_num=one.seq_num, chunks=done))
         return found
 
     async def _do_each(
-        self, chunks: Iterable[cl.ChunkId], act: Callable[[cl.ChunkId], None], what: str
+        self,
+        chunks: Iterable[cl.ChunkId],
+        act: Callable[[cl.ChunkId], None],
+        what: str,
+        slots: asyncio.Semaphore,
     ) -> list[cl.ChunkId]:
         """Returns the chunks that are done, which includes those that do not exist."""
         done: list[cl.ChunkId] = []
 
         async def one(chunk: cl.ChunkId) -> bool:
-            async with self._slots:
+            async with slots:
                 try:
-                    await asyncio.to_thread(act, chunk)
+                    await _when_not_busy(partial(act, chunk))
                 except (OSError, CopygateError) as error:
                     if getattr(error, "errno", None) != errno.EPERM:
                         reason = reason_of(error)
@@ -151,6 +164,18 @@ class Cleanup:
             return await asyncio.to_thread(self._engine.lacks, *key, [c.chunk_id for c in chunks])
         except (OSError, CopygateError):  # the replica was removed
             return bytes(len(chunks))
+
+
+async def _when_not_busy(call: Callable[[], None]) -> None:
+    pause = BUSY_FIRST_S
+    while True:
+        try:
+            return await asyncio.to_thread(call)
+        except OSError as error:
+            if error.errno != errno.EBUSY:
+                raise
+        await asyncio.sleep(pause)
+        pause = min(2 * pause, BUSY_LONGEST_S)
 
 
 def _owner(chunk: cl.ChunkId) -> dict[str, Any]:

@@ -123,6 +123,7 @@ static void pruned(struct cg_file_op *file_op) {
     free(holes->hole);
     free(holes);
     op->holes = NULL;
+    op->store->ops->pruning_count--;
     op->stepped(op, 0, NULL);
 }
 
@@ -154,6 +155,7 @@ void cg_step_prune(struct cg_op *op) {
     cg_versions_prune(&chunk->versions, op->change.sn, snapshots, op->change.snapshot_count, freed,
                       holes);
     op->holes = holes;
+    op->store->ops->pruning_count++;
     op->file_op.result = 0;
     pruned(&op->file_op);
 }

@@ -160,6 +160,10 @@ bool cg_ops_stalled(const struct cg_store *store) {
     return store->ops->stalled_count > 0;
 }
 
+bool cg_ops_pruning(const struct cg_store *store) {
+    return store->ops->pruning_count > 0;
+}
+
 bool cg_copyset_stalled(const struct cg_copyset *copyset) {
     return cg_ops_stalled(copyset->store) && !cg_list_empty(&copyset->unapplied) &&
            cg_list_linked(

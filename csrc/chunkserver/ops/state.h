@@ -27,6 +27,7 @@ struct cg_ops {
     struct cg_list free_reads;
     uint32_t reads_made;
     uint32_t reads_active;
+    uint32_t pruning_count;  // prunes that are punching their holes
     struct cg_list to_apply; // answered: applied last, after the answers went
     struct cg_deferred apply_work;
 

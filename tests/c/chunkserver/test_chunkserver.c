@@ -788,6 +788,26 @@ static void snapshots_are_read_compared_and_forgotten(void **state) {
 }
 
 // Writes of volume 7 with the number that it had until snapshot 1.
+// A prune locks its chunk. If many ran side by side, each would hold its lock until all had ended.
+static void a_prune_begins_only_when_the_last_one_has_freed_its_blocks(void **state) {
+    struct fixture *f = *state;
+    const uint32_t blocks = 128;
+    for (uint64_t sn = 1; sn <= 2; sn++) {
+        for (uint32_t block = 0; block < 2 * blocks; block += 2) {
+            write_as(f, sn, sn - 1, block, 'a');
+        }
+    }
+    stop(f); // moves the blocks from the log to the chunk
+    start(f);
+    uint64_t before = blocks_used(f, 1);
+    assert_int_equal(0, cg_chunkserver_prune(f->server, 1, 11, 1, 0, 0, 3, NULL, 0));
+    int result;
+    AWAIT((result = cg_chunkserver_prune(f->server, 1, 11, 2, 0, 0, 3, NULL, 0)) != -EBUSY);
+    assert_int_equal(0, result);
+    // The file system may need a few blocks more or less for the file's extents.
+    assert_true(blocks_used(f, 1) <= before - (blocks - 4) * 4096);
+}
+
 static int write_late(struct fixture *f, uint64_t chunk) {
     static const uint8_t data[4096] = {1};
     curve_chunkserver_ChunkRequest request = request_of(TYPE(WRITE), chunk, 0, sizeof(data));
@@ -1092,6 +1112,7 @@ int main(int argc, char **argv) {
         CASE(a_chunk_serves_the_place_in_the_volume_that_wrote_it_first),
         CASE(chunk_info_and_hash_answer),
         CASE(snapshots_are_read_compared_and_forgotten),
+        CASE(a_prune_begins_only_when_the_last_one_has_freed_its_blocks),
         CASE(what_a_snapshot_has_shown_a_late_write_does_not_change),
         CASE(a_snapshot_of_a_volume_that_is_gone_for_good_is_answered),
         CASE(rotten_data_is_never_returned),

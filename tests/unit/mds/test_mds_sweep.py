@@ -2,7 +2,9 @@
 """A chunkserver prunes its share of a volume in one sweep, without further heartbeats."""
 
 import asyncio
+import errno
 from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
 from uuid import UUID
 
 import pytest
@@ -66,7 +68,8 @@ async def test_one_heartbeat_of_each_leader_prunes_all_volumes(mds, beat, lead):
     async def one_heartbeat(engine):
         cleanup = Cleanup(engine, mds.client)
         await cleanup.obey(1, await mds.client.heartbeat(beat(copysets=lead(*engine.led))))
-        await asyncio.gather(*cleanup._sweeps.values())
+        while running := [task for task in cleanup._sweeps.values() if not task.done()]:
+            await asyncio.gather(*running)
 
     async def snapshots_left():
         await mds.client.heartbeat(beat())  # without work: it only lets the records catch up
@@ -82,6 +85,31 @@ async def test_one_heartbeat_of_each_leader_prunes_all_volumes(mds, beat, lead):
     assert first.pruned | second.pruned | successor.pruned >= existing
     assert len(first.pruned) < 2 * SEGMENTS * 32 / 2, "absent chunks take no call"
     assert [await snapshots_left() for _ in range(8)][-1] == 0
+
+
+async def test_prunes_wait_for_a_busy_disk_and_delay_no_other_work():
+    """The work of a heartbeat includes new epochs, which a failover waits for."""
+    engine, mds, asked, busy = Engine(1, 2), AsyncMock(), [], True
+    engine.reclaim = Mock()
+    mds.call.return_value = cl.PruneDoneResponse()
+
+    def prune_unless_busy(_pool, _copyset, chunk, *_, **__):
+        asked.append(chunk)
+        if busy:
+            raise OSError(errno.EBUSY, "the disk is busy")
+
+    engine.prune = prune_unless_busy
+    chunks = [cl.ChunkId(logical_pool_id=1, copyset_id=n % 2 + 1, chunk_id=5 * n) for n in range(8)]
+    cleanup = Cleanup(engine, mds)
+    await cleanup.obey(1, cl.HeartbeatResponse(prunes=[cl.VersionPrune(seq_num=3, chunks=chunks)]))
+    await eventually(lambda: len(asked) > 4)
+    assert len(set(asked)) == 1
+    await cleanup.obey(1, cl.HeartbeatResponse(reclaim=chunks[:1]))
+    engine.reclaim.assert_called_once()
+    busy = False
+    await eventually(lambda: mds.prune_done.called)
+    assert len(mds.prune_done.call_args.args[0].done[0].chunks) == len(chunks)
+    await cleanup.stop()
 
 
 @pytest.mark.parametrize("request_type", [cl.ReclaimDoneRequest, cl.PruneDoneRequest])
