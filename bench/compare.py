@@ -67,8 +67,12 @@ class Comparison:
                 for key in keys:
                     is_long = loads.LOADS[key].seconds >= _LONG_S
                     least = max(self.rounds, _LONG_ROUNDS if is_long else _SHORT_ROUNDS)
+                    turns = turns_of(key)
+                    if loads.LOADS[key].condition == loads.SNAPSHOTS:
+                        for turn in [*turns.values()] * _KEPT_SNAPSHOTS:
+                            turn()  # these delete no snapshot yet
                     results[key] = pairs.take_turns(
-                        key, turns_of(key), 2 if self.quick else least, extends=not self.quick
+                        key, turns, 2 if self.quick else least, extends=not self.quick
                     )
                     self.save(results)
 
@@ -139,7 +143,9 @@ class Comparison:
         elif load.cached:  # some hosts take unused pages back
             server.run(Job("read", "1m", 8, str(span)))
         is_plain = name in (TGTD, NBDKIT)
-        seconds = min(load.seconds, _LONGEST_S.get(name, math.inf)) if not self.quick else None
+        # All contenders get their snapshots equally often.
+        is_cut = not self.quick and load.condition != loads.SNAPSHOTS
+        seconds = min(load.seconds, _LONGEST_S.get(name, math.inf)) if is_cut else None
         if is_uncached:
             span = server.size if load.seconds else self._size(_PASS_GIB)
         job = self._job(load, span, seconds)
