@@ -8,8 +8,7 @@ import re
 import shutil
 import tempfile
 import urllib.request
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from functools import partial
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 
 import iscsi
@@ -32,7 +31,6 @@ class Server:
     size: int
     cluster: "Up | None" = None  # a peer has none
     align: str | None = None  # of random requests
-    pids: Collection[int] = ()  # of the servers, if paired turns use it
 
     def run(self, job: Job) -> Run:
         """One run, and what the disk did meanwhile."""
@@ -119,8 +117,7 @@ class Up(contextlib.ExitStack):
         try:
             uri, size = unix_uri(socket, volume), self._sizes[volume]
             pids = self._processes() | {f"nbdkit {pid}": pid for pid in processes_of(daemon.pid)}
-            client = partial(fio_nbd, uri, pids=pids, workdir=self.folder)
-            yield Server(client, self.folder, size, self, pids=pids.values())
+            yield Server(lambda job: fio_nbd(uri, job, pids, self.folder), self.folder, size, self)
         finally:
             daemon.stop()
 
@@ -170,8 +167,7 @@ def peers(folder: Path, size: int, program: Path | None = None) -> Iterator[dict
             daemon = Daemon(command, words, log, lambda: unix_accepts(socket), env=CLEAN_ENV)
             running.callback(daemon.start().kill)
             uri, pids = unix_uri(socket), {command: daemon.pid}
-            client = partial(fio_nbd, uri, pids=pids, workdir=folder)
-            return Server(client, folder, size, pids=pids.values())
+            return Server(lambda job: fio_nbd(uri, job, pids, folder), folder, size)
 
         qemu = ("--persistent", "--shared=8", "--format=raw", "--cache=directsync", "--aio=native")
         fua = ("--filter=fua", "file", str(file), "fuamode=force")
