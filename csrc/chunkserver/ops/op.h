@@ -218,7 +218,7 @@ bool cg_ops_idle(const struct cg_store *store);
 bool cg_ops_busy(const struct cg_store *store, uint32_t reads);
 // Returns true if a committed entry is stalled, which means that it cannot be applied now.
 bool cg_ops_stalled(const struct cg_store *store);
-// Returns true while a prune frees the blocks of a chunk, in a copyset that any replica leads.
+// Returns true while a prune frees the blocks of a chunk, whether this replica leads or follows.
 bool cg_ops_pruning(const struct cg_store *store);
 // Returns true if the copyset's oldest unapplied entry is stalled.
 bool cg_copyset_stalled(const struct cg_copyset *copyset);
