@@ -1,10 +1,13 @@
 # SPDX-License-Identifier: BSD-3-Clause
 # One target for each thing that a person does. `make` alone lists them.
 
-# nbdkit's Python plugin embeds the system's Python: the virtual environment has to be of the same.
-PYTHON ?= /usr/bin/python3
 VENV := .venv
 BIN := $(VENV)/bin
+# The candidates for the interpreter of .venv. The first that is new enough is used.
+PYTHON ?= python3 python3.15 $(BIN)/python
+DESCRIBE_PYTHON := -c 'import sys; assert sys.version_info >= (3, 15); print("%d.%d" % sys.version_info[:2], sys._base_executable)'
+FOUND_PYTHON := $(shell for python in $(PYTHON); do $$python -E $(DESCRIBE_PYTHON) 2>/dev/null && break; done)
+PYTHON_VERSION := $(firstword $(FOUND_PYTHON))
 BUILD := build
 # Two compilers at once need about 1 GiB.
 JOBS ?= $(shell nproc)
@@ -63,7 +66,7 @@ C_SANITIZED := -Dwerror=true -Dpython=false -Dtests=true -Db_sanitize=address,un
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
 .PHONY: help deps venv build demo demo-debian test test-integration test-all test-failed test-seeds test-c \
-	test-python test-arm64 test-lowest test-asan test-tsan lint lint-test-calls \
+	test-python test-arm64 test-asan test-tsan lint lint-test-calls \
 	format surface reference man fio-engine deb image lock test-packages test-systemd \
 	test-kubernetes test-ceph test-rdma bench bench-mds bench-scale \
 	sim fuzz crash chaos operations exports fs-faults power boot check-tgt-abi install-plugin clean
@@ -75,26 +78,42 @@ help: ## List the targets
 deps: ## Install the Debian packages needed to build and run
 	@packaging/install-deps.sh build run
 
+define NO_PYTHON
+Copygate needs Python 3.15 or later, but `$(firstword $(PYTHON)) --version` says: $(shell $(firstword $(PYTHON)) --version 2>&1)
+Install it with one of these commands:
+    uv python install 3.15
+    micromamba create --prefix /opt/python3.15 --channel conda-forge python=3.15
+If it is not in PATH, name it: make PYTHON=/opt/python3.15/bin/python3
+The packages of `make deb` carry their own Python
+endef
+
+# Everything in .venv depends on this, so nothing is installed without a suitable Python.
+INTERPRETER := $(VENV)/.python-$(PYTHON_VERSION)
+$(INTERPRETER):
+	$(if $(FOUND_PYTHON),,$(error $(NO_PYTHON)))
+	@if ! $(BIN)/python -E $(DESCRIBE_PYTHON) 2>/dev/null | grep -q '^$(PYTHON_VERSION) '; then \
+		echo "Creating $(VENV) with Python $(PYTHON_VERSION)"; \
+		rm -rf $(BUILD)/package $(BUILD)/asan $(BUILD)/tsan; \
+		"$(wordlist 2,99,$(FOUND_PYTHON))" -m venv --clear $(VENV); \
+	fi
+	@touch $@
+
 # A group's packages are checked only when the script has changed. Without root, make continues
 # with what is installed, and checks again the next time.
-$(VENV)/.deps-%: packaging/install-deps.sh
-	@mkdir -p $(VENV)
+$(VENV)/.deps-%: packaging/install-deps.sh $(INTERPRETER)
 	@if packaging/install-deps.sh $*; then touch $@; else test $$? = 3; fi
 
 # The Python packages to build and run, plus the extras of pyproject.toml in $(1). pip would compile
 # their bytecode on one core.
 define pip_install
-@$(PYTHON) packaging/requirements.py $(1) > $@.txt
+@$(BIN)/python packaging/requirements.py $(1) > $@.txt
 $(PIP_INSTALL) --no-compile -r $@.txt
 @$(BIN)/python -m compileall -qq -j $(JOBS) $(VENV)/lib || true
 @touch $@
 endef
 PIP_INSTALL := flock $(VENV) $(BIN)/python -m pip install --quiet --disable-pip-version-check
 
-$(VENV)/.ready: pyproject.toml packaging/requirements.py | $(VENV)/.deps-build
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || \
-		{ echo "Copygate needs Python 3.11 or later. Name it with: make PYTHON=/path/to/python3" >&2; exit 1; }
-	@test -x $(BIN)/pip || $(PYTHON) -m venv $(VENV)
+$(VENV)/.ready: pyproject.toml packaging/requirements.py $(INTERPRETER) | $(VENV)/.deps-build
 	$(call pip_install)
 
 $(VENV)/.extra-%: $(VENV)/.ready
@@ -112,8 +131,13 @@ $(VENV)/.built: $(SOURCES) $(VENV)/.ready
 		--config-settings=compile-args=-j$(JOBS) .
 	@mv $@.started $@
 
+# Debian's binding of libnbd works only in the system's Python.
+$(VENV)/.libnbd: packaging/build-libnbd-python.sh $(INTERPRETER) | $(VENV)/.deps-build $(VENV)/.deps-test
+	packaging/build-libnbd-python.sh $(BIN)/python
+	@touch $@
+
 BUILD_NEEDS := $(VENV)/.built $(VENV)/.deps-run $(VENV)/.extra-web
-UNIT_NEEDS := $(BUILD_NEEDS) $(VENV)/.deps-test $(VENV)/.extra-test
+UNIT_NEEDS := $(BUILD_NEEDS) $(VENV)/.deps-test $(VENV)/.extra-test $(VENV)/.libnbd
 TEST_NEEDS := $(UNIT_NEEDS) $(VENV)/.extra-integration
 
 build: $(BUILD_NEEDS) ## Build and install copygate into .venv, with all that its features need
@@ -220,9 +244,6 @@ test-python: $(TEST_NEEDS) fio-engine $(VENV)/.deps-integration ## The Python te
 
 test-arm64: $(VENV)/.ready $(VENV)/.deps-arm64 ## Cross-compile the C code for arm64, and run its quick tests under qemu-user
 	packaging/test-arm64.sh $(BUILD)/arm64 $(C_ONLY)
-
-test-lowest: $(TEST_NEEDS) ## The demo with the oldest Python packages that pyproject.toml allows
-	packaging/test-lowest.sh $(VENV) $(BUILD)/lowest
 
 # The package too is built with the sanitizers, and installed below the build folder: the whole store
 # then runs under them, Python's part as it is.

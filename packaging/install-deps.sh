@@ -14,15 +14,15 @@ set -euo pipefail
 
 declare -A packages=(
     [build]="gcc libc6-dev make pkg-config protobuf-compiler protobuf-compiler-grpc nanopb libnanopb-dev liburing-dev
-             libgnutls28-dev libisal-dev nettle-dev python3 python3-dev python3-venv nbdkit-plugin-dev libfuse3-dev
+             libgnutls28-dev libisal-dev nettle-dev nbdkit-plugin-dev libfuse3-dev
              librdmacm-dev"
     [demo]="libnbd0 libnbd-bin qemu-utils fio e2fsprogs"
     [run]="nbdkit nbdkit-plugin-python libnbd0 libnbd-bin qemu-utils fio e2fsprogs tgt fuse3"
-    [test]="libcmocka-dev python3-libnbd libiscsi-dev libiscsi-bin qemu-block-extra iproute2 g++
+    [test]="libcmocka-dev libnbd-dev libiscsi-dev libiscsi-bin qemu-block-extra iproute2 g++
             groff-base zstd xz-utils bzip2 fdisk"
     [integration]="xfsprogs btrfs-progs nftables etcd-server etcd-client openssl prometheus postgresql
                    python3-swift systemd git rsync nbd-client ceph-common ceph-base ceph-mon ceph-osd chromium curl
-                   sg3-utils ceph-mgr mmdebstrap librbd-dev libnbd-dev keepalived"
+                   sg3-utils ceph-mgr mmdebstrap librbd-dev keepalived"
     [fuzz]="clang libclang-rt-dev libcmocka-dev"
     [vm]="qemu-system-x86 qemu-block-extra linux-image-amd64 busybox-static file nbd-client iproute2 kmod
           socat e2fsprogs mmdebstrap ovmf mtools cryptsetup-bin nvme-cli

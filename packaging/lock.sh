@@ -12,7 +12,7 @@ python3 -m venv "$tools"
 "$tools/bin/pip" install --quiet --disable-pip-version-check uv
 
 lock() {
-    "$tools/bin/uv" pip compile --quiet --system-certs --upgrade --universal --python-version 3.11 \
+    "$tools/bin/uv" pip compile --quiet --system-certs --upgrade --universal --python-version 3.15 \
         --generate-hashes --no-annotate --custom-compile-command 'make lock' "$@"
 }
 

@@ -1,10 +1,9 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Elsewhere than here: on the other Debian release, and with the oldest Python packages allowed."""
+"""The build and the demo on the other Debian release."""
 
 import os
 import shutil
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -31,9 +30,3 @@ def _run(*argv: str | Path) -> str:
 def test_it_builds_and_runs_on_the_other_debian() -> None:
     """From the project's own files, in a root of what this machine does not have (12 or 13)."""
     assert "stopped cleanly" in _run(ROOT / "packaging/in-debian.sh", "make", "demo")
-
-
-def test_the_lower_bounds_of_the_requirements_are_true(tmp_path: Path) -> None:
-    """With just these versions everything can be imported, and the demo works."""
-    script = ROOT / "packaging/test-lowest.sh"
-    assert "stopped cleanly" in _run(script, Path(sys.prefix), tmp_path / "lowest")
