@@ -104,7 +104,7 @@ void cg_buffer_pool_destroy(struct cg_buffer_pool *pool) {
         return;
     }
     assert(pool->in_use_bytes == 0);
-    for (unsigned class = 0; class < CLASS_COUNT; class ++) {
+    for (unsigned class = 0; class < CLASS_COUNT; class++) {
         while (pool->free[class] != NULL) {
             free_cached(pool, class);
         }
@@ -127,7 +127,7 @@ static void cache(struct cg_buffer *buffer) {
 
 // Gives cached buffers of other classes back so that `size` more bytes keep within the limit.
 static void make_room(struct cg_buffer_pool *pool, size_t size) {
-    for (unsigned class = CLASS_COUNT; class -- > 0;) {
+    for (unsigned class = CLASS_COUNT; class-- > 0;) {
         while (pool->in_use_bytes + pool->cached_bytes + size > pool->limit_bytes) {
             if (pool->free[class] == NULL) {
                 break;

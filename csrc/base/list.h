@@ -13,7 +13,8 @@ struct cg_list {
     struct cg_list *prev;
 };
 
-#define CG_CONTAINER_OF(pointer, type, member) ((type *)((char *)(pointer)-offsetof(type, member)))
+#define CG_CONTAINER_OF(pointer, type, member)                                                     \
+    ((type *)((char *)(pointer) - offsetof(type, member)))
 
 #define CG_LIST_FOREACH(position, head)                                                            \
     for (struct cg_list *position = (head)->next; position != (head); position = position->next)

@@ -16,8 +16,8 @@
 #include "rpc/server_internal.h"
 #include "rpc/tls_stream.h"
 
-#define PENDING_MAX         1024U
-#define PENDING_RESERVE     16U // that may exceed connections_max, so that a full server can be reached
+#define PENDING_MAX     1024U
+#define PENDING_RESERVE 16U // that may exceed connections_max, so that a full server can be reached
 #define REFUSED_MESSAGE_MAX (16U << 10)
 
 // Handshakes run for one slice, and then pause for as long.

@@ -32,8 +32,8 @@ static void finish(struct vol_opening *opening, int result) {
     opening->ended(opening); // it may free the volume
 }
 
-static void __attribute__((format(printf, 3, 4)))
-fail(struct vol_opening *opening, int result, const char *format, ...) {
+static void __attribute__((format(printf, 3, 4))) fail(struct vol_opening *opening, int result,
+                                                       const char *format, ...) {
     if (opening->error_size > 0) {
         va_list arguments;
         va_start(arguments, format);

@@ -125,7 +125,7 @@ static struct run {
            {"close-overrides-holder", 3, 4, 3, 0, 0, CLOSE_OVERRIDES},
            {"promote-in-any-term", 3, 4, 4, 1, 0, THIRD_ANY_TERM},
            {"three-voters-release", 3, 5, 4, 0, 0, THREE_RELEASE},
-};
+       };
 
 #define WEAK(name) (run.weak == (name))
 #define EACH(i)    for (int i = 0; i < run.members; i++)

@@ -4,15 +4,15 @@
 #include "sim.h"
 
 #define CORE(name, mutation, what)                                                                 \
-    { name, what, CG_RAFT_MUTATION_##mutation, SIM_MUTATION_NONE, true, true, false }
+    {name, what, CG_RAFT_MUTATION_##mutation, SIM_MUTATION_NONE, true, true, false}
 #define CORE_MODE(name, mutation, what) /* in log mode the moment for it is seen too seldom */     \
-    { name, what, CG_RAFT_MUTATION_##mutation, SIM_MUTATION_NONE, true, false, false }
+    {name, what, CG_RAFT_MUTATION_##mutation, SIM_MUTATION_NONE, true, false, false}
 #define LOG_MODE(name, mutation, what) /* in core mode, likewise */                                \
-    { name, what, CG_RAFT_MUTATION_##mutation, SIM_MUTATION_NONE, false, true, false }
+    {name, what, CG_RAFT_MUTATION_##mutation, SIM_MUTATION_NONE, false, true, false}
 #define AROUND(name, mutation, what, core, log)                                                    \
-    { name, what, CG_RAFT_MUTATION_NONE, SIM_MUTATION_##mutation, core, log, false }
+    {name, what, CG_RAFT_MUTATION_NONE, SIM_MUTATION_##mutation, core, log, false}
 #define PAIR(name, core, around, what)                                                             \
-    { name, what, CG_RAFT_MUTATION_##core, SIM_MUTATION_##around, true, false, true }
+    {name, what, CG_RAFT_MUTATION_##core, SIM_MUTATION_##around, true, false, true}
 
 const struct sim_defect sim_defects[] = {
     CORE("commit-older-term", COMMIT_OLDER_TERM,

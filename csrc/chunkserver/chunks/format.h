@@ -18,7 +18,7 @@
 #define CG_CHUNK_SLOT_STORED 24576U // with the parity block that follows it
 #define CG_CHUNK_SLOT_ROOM   28672U // with the region map that may follow the parity
 #define CG_CHUNK_SLOT_STRIDE 32768U
-#define CG_CHUNK_SLOTS_SIZE  (CG_CHUNK_SLOT_STRIDE + CG_CHUNK_SLOT_ROOM) // from A's begin to B's end
+#define CG_CHUNK_SLOTS_SIZE (CG_CHUNK_SLOT_STRIDE + CG_CHUNK_SLOT_ROOM) // from A's begin to B's end
 #define CG_CHUNK_DATA_OFFSET 65536U
 
 // A chunk's place in its volume: the byte offset at which the chunk begins there, plus 1. 0: not

@@ -92,7 +92,7 @@ struct cg_op_holes {
     uint32_t count, capacity, at;
     struct {
         uint64_t offset, length;
-    } * hole;
+    } *hole;
 };
 
 static void freed(void *user, uint32_t block, uint8_t region) {

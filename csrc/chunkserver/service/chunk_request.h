@@ -22,8 +22,8 @@ enum {
     CG_REQUEST_CLONE = 1U << 9, // location or cloneFileSource is there
     CG_REQUEST_VOLUME_OFFSET = 1U << 10,
     CG_REQUEST_SNAPSHOT = 1U << 11, // newest_snapshot
-    CG_REQUEST_REQUIRED =
-        CG_REQUEST_OP_TYPE | CG_REQUEST_POOL | CG_REQUEST_COPYSET | CG_REQUEST_CHUNK,
+    CG_REQUEST_REQUIRED = CG_REQUEST_OP_TYPE | CG_REQUEST_POOL | CG_REQUEST_COPYSET |
+        CG_REQUEST_CHUNK,
 };
 
 struct cg_chunk_request {

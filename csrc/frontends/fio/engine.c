@@ -37,11 +37,13 @@ struct engine_options {
 };
 
 #define OPTION(field, kind, text)                                                                  \
-    {                                                                                              \
-        .name = #field, .lname = #field, .type = kind,                                             \
-        .off1 = offsetof(struct engine_options, field), .help = text,                              \
-        .category = FIO_OPT_C_ENGINE, .group = FIO_OPT_G_INVALID                                   \
-    }
+    {.name = #field,                                                                               \
+     .lname = #field,                                                                              \
+     .type = kind,                                                                                 \
+     .off1 = offsetof(struct engine_options, field),                                               \
+     .help = text,                                                                                 \
+     .category = FIO_OPT_C_ENGINE,                                                                 \
+     .group = FIO_OPT_G_INVALID}
 
 static struct fio_option options[] = {
     OPTION(volume, FIO_OPT_STR_STORE, "The volume or snapshot"),

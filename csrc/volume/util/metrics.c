@@ -154,8 +154,7 @@ static const struct metric {
     const char *help;
     size_t offset; // in struct total
 } metrics_table[] = {
-#define METRIC(name, help, member)                                                                 \
-    { PREFIX name, help, offsetof(struct total, member) }
+#define METRIC(name, help, member) {PREFIX name, help, offsetof(struct total, member)}
     METRIC("size_bytes", "Size of the volume.", size),
     METRIC("read_bytes_total", "Bytes that were read.", metrics.read_bytes),
     METRIC("written_bytes_total", "Bytes that were written.", metrics.written_bytes),

@@ -152,7 +152,7 @@ struct poster {
         struct cg_task task;
         struct poster *poster;
         int number;
-    } * tasks;
+    } *tasks;
     int next_expected;
     int *ran;
 };

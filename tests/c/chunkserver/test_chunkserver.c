@@ -354,7 +354,7 @@ static void libcurves_captured_messages_are_answered_in_its_form(void **state) {
         "01900103",
         frame);
     for (size_t i = 0; i < 4096; i++) {
-        frame[head + i] = (uint8_t) "CURVEBS!"[i % 8];
+        frame[head + i] = (uint8_t)"CURVEBS!"[i % 8];
     }
     wire_send(f->fd, frame, head + 4096);
     uint8_t expected[64];

@@ -192,7 +192,7 @@ static void put_ports(struct fake *fake, struct fake_reply *reply) {
 
 static bool is_pattern(const uint8_t *data, uint32_t length) {
     for (uint32_t i = 0; i < length; i++) {
-        if (data[i] != (uint8_t) "CURVEBS!"[i % 8]) {
+        if (data[i] != (uint8_t)"CURVEBS!"[i % 8]) {
             return false;
         }
     }
@@ -230,7 +230,7 @@ enum fake_verdict fake_handle(struct fake_call *call, struct fake_reply *reply) 
         reply->attachment_length = 4096;
         reply->attachment = malloc(4096);
         for (uint32_t i = 0; i < 4096; i++) {
-            reply->attachment[i] = (uint8_t) "CURVEBS!"[i % 8];
+            reply->attachment[i] = (uint8_t)"CURVEBS!"[i % 8];
         }
     }
     pthread_mutex_unlock(&fake->lock);
@@ -264,7 +264,7 @@ static void libcurves_conversation_is_ours(void **state) {
     assert_int_equal(info.segment_size, 1U << 30);
     uint8_t data[4096];
     for (size_t i = 0; i < sizeof(data); i++) {
-        data[i] = (uint8_t) "CURVEBS!"[i % 8];
+        data[i] = (uint8_t)"CURVEBS!"[i % 8];
     }
     assert_int_equal(cg_pwrite(volume, data, sizeof(data), 8192), 0);
     memset(data, 0, sizeof(data));

@@ -96,8 +96,7 @@ static int receive_copy_results(struct bs_lun *lun, struct scsi_cmd *cmd) {
     return bs_reply(cmd, data, length, cdb_get32(host_cdb(cmd) + 10));
 }
 
-#define USAGE(list_id)                                                                             \
-    { 0x1f, (list_id), 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff, 0xff, 0xff, 0, 0x07 }
+#define USAGE(list_id) {0x1f, (list_id), 0, 0, 0, 0, 0, 0, 0, 0xff, 0xff, 0xff, 0xff, 0, 0x07}
 
 // The addressed LUN need not be the destination, so its write protection does not matter here.
 static const struct bs_opcode opcodes[] = {

@@ -181,35 +181,17 @@ static void progress(struct bs_lun *lun) {
 }
 
 #define PR_IN(service)                                                                             \
-    {                                                                                              \
-        .opcode = 0x5e, .length = 10, .action = (service), .perform = reservation_perform_in,      \
-        .usage = {                                                                                 \
-            0x1f,                                                                                  \
-            0,                                                                                     \
-            0,                                                                                     \
-            0,                                                                                     \
-            0,                                                                                     \
-            0,                                                                                     \
-            0xff,                                                                                  \
-            0xff,                                                                                  \
-            0x04                                                                                   \
-        }                                                                                          \
-    }
+    {.opcode = 0x5e,                                                                               \
+     .length = 10,                                                                                 \
+     .action = (service),                                                                          \
+     .perform = reservation_perform_in,                                                            \
+     .usage = {0x1f, 0, 0, 0, 0, 0, 0xff, 0xff, 0x04}}
 #define PR_OUT(service)                                                                            \
-    {                                                                                              \
-        .opcode = 0x5f, .length = 10, .action = (service), .perform = reservation_perform_out,     \
-        .usage = {                                                                                 \
-            0x1f,                                                                                  \
-            0xff,                                                                                  \
-            0,                                                                                     \
-            0,                                                                                     \
-            0xff,                                                                                  \
-            0xff,                                                                                  \
-            0xff,                                                                                  \
-            0xff,                                                                                  \
-            0x04                                                                                   \
-        }                                                                                          \
-    }
+    {.opcode = 0x5f,                                                                               \
+     .length = 10,                                                                                 \
+     .action = (service),                                                                          \
+     .perform = reservation_perform_out,                                                           \
+     .usage = {0x1f, 0xff, 0, 0, 0xff, 0xff, 0xff, 0xff, 0x04}}
 
 static const struct bs_opcode opcodes[] = {
     PR_IN(0),

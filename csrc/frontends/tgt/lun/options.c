@@ -57,8 +57,8 @@ struct parser {
     bool given[OPTION_COUNT];
 };
 
-static int __attribute__((format(printf, 3, 4)))
-refuse(const struct parser *parser, int result, const char *format, ...) {
+static int __attribute__((format(printf, 3, 4))) refuse(const struct parser *parser, int result,
+                                                        const char *format, ...) {
     if (parser->error_size > 0) {
         va_list arguments;
         va_start(arguments, format);
