@@ -89,7 +89,7 @@ def read_reports(paths: Sequence[Path]) -> Publication:
                 found.targets.setdefault(target["what"], target)
         except (OSError, RefusalError) as error:
             raise RefusalError(f"{path}: {error}") from None
-        except (ValueError, KeyError, TypeError):
+        except ValueError, KeyError, TypeError:
             raise RefusalError(f"{path}: not a report of this version of bench/run.py") from None
     for part, titles in (("catch-up", CATCH_UP), ("availability", PAUSES.values())):
         flaws[part] = "" if found.targets.keys() >= {*titles} else _MISSING

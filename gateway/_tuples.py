@@ -4,8 +4,6 @@
 Programs unpack tuples, so the length of a released tuple never changes.
 """
 
-from __future__ import annotations
-
 from collections import namedtuple
 from collections.abc import Callable, Iterable, Mapping
 from inspect import Parameter, Signature

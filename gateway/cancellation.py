@@ -6,8 +6,6 @@ rate limit polls the scope of its thread. After Ctrl-C or a cancellation the ope
 release what it holds, so each call of that clean-up gets GRACE_S before it is abandoned.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import sys

@@ -5,8 +5,6 @@ Every error that a user can meet says what failed, where (``context``) and what 
 the command line prints the three and exits with ``exit_code``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 # How keys of an error's context are printed. The keys themselves are part of the JSON interface.

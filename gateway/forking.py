@@ -5,8 +5,6 @@ The child has the parent's sockets, but none of its threads. Using them would ha
 properly would end the parent's sessions.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import weakref

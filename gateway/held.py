@@ -4,8 +4,6 @@
 The MDS and its clients share these texts. See docs/internals/decisions/0074-volume-descriptions.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 UNKNOWN = {

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The kinds of IO limits and their valid ranges, for the library and the MDS."""
 
-from __future__ import annotations
-
 from gateway.units import format_size
 
 KINDS = ("iops", "read_iops", "write_iops", "bandwidth", "read_bandwidth", "write_bandwidth")

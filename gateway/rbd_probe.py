@@ -4,8 +4,6 @@
 librados cannot be interrupted and prints to standard error, so it gets a process of its own.
 """
 
-from __future__ import annotations
-
 import errno
 import json
 import os

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Converts to and from the MDS's messages. Unlike the client, it does not import gRPC."""
 
-from __future__ import annotations
-
 import os
 from dataclasses import dataclass, field
 from datetime import UTC, datetime

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """What a number of replicas costs and what it protects against. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 REPLICAS_MAX = 7

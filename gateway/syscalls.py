@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """System calls that `os` and `signal` lack if Python was built for an old glibc, as conda's is."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 

@@ -5,8 +5,6 @@ Such a file is UTF-8, or UTF-16 or UTF-32 as Windows tools write it, with or wit
 mark, and its lines can end in CRLF.
 """
 
-from __future__ import annotations
-
 import codecs
 import os
 import re

@@ -4,8 +4,6 @@
 The MDS and its clients share these functions. See docs/internals/decisions/0064-unfinished.md.
 """
 
-from __future__ import annotations
-
 from gateway import held
 from gateway.proto import moves_pb2 as mv
 from gateway.proto import nameserver2_pb2 as ns

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Sizes as people write them. Every unit is a power of two: 1K = 1 KiB = 1024 bytes."""
 
-from __future__ import annotations
-
 import math
 import re
 from fractions import Fraction

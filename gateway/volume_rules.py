@@ -5,8 +5,6 @@ gateway/mds/volumes/states.py applies the table in each operation's transaction.
 with a metadata server that has no table. See docs/internals/decisions/0073-volume-rules.md.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from enum import Enum
 from typing import TypeAlias

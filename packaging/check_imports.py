@@ -5,8 +5,6 @@ No modules, Cython's included, import each other in a cycle at run time, not eve
 The library leaves the process alone.
 """
 
-from __future__ import annotations
-
 import ast
 import graphlib
 import re

@@ -6,8 +6,6 @@ The build happens without isolation, so that an incremental build folder stays v
 that it needs is installed beforehand, from the one list that there is.
 """
 
-from __future__ import annotations
-
 import sys
 import tomllib
 from pathlib import Path

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """One run of scheduled backups: backs up a selection of volumes, prunes, and writes metrics."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections import Counter

@@ -7,8 +7,6 @@ object stores and encryption are large.
 
 # ruff: noqa: PLC0415
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The automatic balancing of replicas and leaders."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from gateway.base.session import Session

@@ -5,8 +5,6 @@ To flatten a clone, a client reads the data that only the parents have, and writ
 clone still has nothing. The clone's writer is not disturbed.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import threading
 import time

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Copysets: their members, and moving replicas and leaders between chunkservers."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable, Iterable, Sequence

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Waits until the gateways enforce a change of an export."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 from dataclasses import dataclass

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """What an export with a floating address needs before and after its record is changed."""
 
-from __future__ import annotations
-
 import time
 
 from gateway import cancellation

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The script that connects an initiator to an iSCSI export."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Describes iSCSI exports: the MDS's records, and how the gateways serve them."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """iSCSI exports: the MDS records them, and the gateways serve them."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The portals at which the running iSCSI gateways could serve an export."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass
 

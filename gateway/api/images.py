@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Import and export of disk images."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import secrets

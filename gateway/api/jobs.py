@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Removes scheduled jobs that were given up from the conditions of their volumes."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 from dataclasses import dataclass

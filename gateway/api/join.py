@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Exchanges a join token for an identity on this machine."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

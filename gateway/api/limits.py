@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """IO limits of volumes, and their defaults per pool."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass

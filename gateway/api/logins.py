@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Login links, tokens and passwords for the web interface."""
 
-from __future__ import annotations
-
 import hashlib
 import secrets
 from dataclasses import dataclass, field

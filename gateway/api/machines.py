@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The machines of a cluster, and the reports about their disks."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor

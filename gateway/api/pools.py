@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Lists the pools of a cluster and changes their number of replicas."""
 
-from __future__ import annotations
-
 import builtins
 from dataclasses import dataclass, replace
 from threading import Event
@@ -119,7 +117,7 @@ class Pools:
         while True:
             try:
                 pool, obstacles = self._look(name, replicas)
-            except (UnavailableError, DeadlineError):
+            except UnavailableError, DeadlineError:
                 obstacles = ["the metadata server does not respond"]
             else:
                 remaining = _remaining(pool)

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Recovery of outdated, lost or damaged metadata from the chunkservers."""
 
-from __future__ import annotations
-
 import threading
 from dataclasses import dataclass
 from typing import TYPE_CHECKING

@@ -5,8 +5,6 @@ Both operations lose data. They hold the directory's lock and pass a warning to 
 is given. Unless that returns True, they change nothing and raise OperationCancelledError.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import threading

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Replication of volumes to a second cluster, and promotion of the replicas there."""
 
-from __future__ import annotations
-
 import dataclasses
 import os
 import time

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The users and tokens that a metadata backup makes valid, also if they were revoked since."""
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 import time

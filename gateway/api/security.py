@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Creates a cluster's authority, manages join tokens, and ends the use of plain connections."""
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import os

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Snapshots: creating, listing, comparing, scheduling and rolling back."""
 
-from __future__ import annotations
-
 import builtins
 import threading
 import uuid

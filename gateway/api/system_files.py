@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The files that a pip installation needs outside its environment: units, udev rule and so on."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator, Sequence

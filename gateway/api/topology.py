@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The pools, zones and servers of a cluster as a TOML file."""
 
-from __future__ import annotations
-
 import difflib
 import json
 import os

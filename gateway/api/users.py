@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The users of a secured cluster."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """An open volume as a binary file object."""
 
-from __future__ import annotations
-
 import errno
 import io
 import operator

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Volumes and directories: the namespace of the MDS."""
 
-from __future__ import annotations
-
 import builtins
 import contextlib
 import uuid

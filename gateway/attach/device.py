@@ -6,8 +6,6 @@ one: it is in a file, by the disk's sequence number, which no other disk gets un
 restarted. So neither can be another device's.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The process of one device: it supervises an NBD device or serves a ublk device."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -5,8 +5,6 @@ The kernel keeps what there is to know about an attached volume, its name too, s
 can be out of date.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

@@ -5,8 +5,6 @@ Every setting is passed explicitly. Neither the caller's command line nor the co
 affects the process.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os

@@ -5,8 +5,6 @@ These functions block, and a program can call them from any thread. Attaching an
 root. Each device has a background process that outlives the caller.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

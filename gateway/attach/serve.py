@@ -2,8 +2,6 @@
 """The process that serves a volume as a ublk device: makes the device, or goes on with that of a
 process that has died."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Finds out, also from a privileged container, whether systemd is shutting the machine down."""
 
-from __future__ import annotations
-
 import io
 import logging
 import os

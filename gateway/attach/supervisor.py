@@ -3,8 +3,6 @@
 told when the volume has grown. Without this process the device works until its server goes
 away. With TLS, the device's data passes through this process, and waits without it."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import logging
@@ -58,7 +56,7 @@ def supervisor_of(volume: str) -> int | None:
     try:
         pid = int((folder_of(volume) / "lock").read_bytes()[:HOLDER_MAX])
         words = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return pid if b"attach" in words else None
 
@@ -223,7 +221,7 @@ def reconnect(
                 replace(seen, told=export.seen).write(folder)
                 kernel.reconnect(device, connection.socket)
             return
-        except (BusyError, FencedError):
+        except BusyError, FencedError:
             raise
         except CopygateError as error:
             if wanted.timeout_s is not None and trouble.seconds > wanted.timeout_s:

@@ -2,8 +2,6 @@
 """The kernel's ublk driver: makes block devices whose requests a process answers, and keeps them
 when that dies. See linux/ublk_cmd.h and csrc/frontends/ublk."""
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import os

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Who uses a device."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

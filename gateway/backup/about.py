@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The object that states a target's format, ID and key. The backups can be used without it."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import logging
@@ -31,7 +29,7 @@ def open_target(target: Target, seal: Seal, *, create: bool) -> tuple[str, bool]
         return _checked(target, seal, _read(target)), False
     except NotFoundError:
         state = "missing"
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         state = "damaged"
     known = _id_from_backups(target, seal, state)
     if create and state == "damaged":
@@ -93,7 +91,7 @@ def _id_from_backups(target: Target, seal: Seal, state: str) -> str | None:
     for name in reversed(records):
         try:
             record = seal.open(name, target.get(name))
-        except (NotFoundError, StorageError):
+        except NotFoundError, StorageError:
             continue
         opened = True
         if match := re.search(rb"@backup-([0-9a-f]{8})-", record):

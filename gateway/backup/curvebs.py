@@ -5,8 +5,6 @@ Of the volume /disk and its snapshot 7 there is the object "/disk-7", which name
 chunk that has data: "/disk-INDEX-NUMBER", the chunk as it was when it had that number.
 """
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 
 from google.protobuf.message import DecodeError

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Records at a target which pieces are damaged, so that no new backup reuses them."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 

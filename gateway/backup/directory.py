@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Backup objects as files. The file system needs only an atomic rename, not hard links."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

@@ -5,8 +5,6 @@ A target does not record groups. The backups of a set have snapshots of the same
 volumes of any set count as a group. A set is complete for each group whose volumes it has.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 

@@ -4,8 +4,6 @@
 The server has no ticket key, so it asks the MDS for the caller's roles and scope instead.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -4,8 +4,6 @@
 The order of a volume's backups does not depend on clocks. These functions are pure.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from datetime import datetime

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Keeps a backup from being pruned while it is read."""
 
-from __future__ import annotations
-
 import hashlib
 import logging
 import os

@@ -2,8 +2,6 @@
 """Which piece of a backup has which part of the volume. Pure functions; offsets and lengths are
 bytes, ranges are in order and do not overlap."""
 
-from __future__ import annotations
-
 import json
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Parses the name of a backup target."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The names of the objects that Copygate writes. Everything else at a target is ignored."""
 
-from __future__ import annotations
-
 import re
 import secrets
 from collections.abc import Iterator

@@ -4,8 +4,6 @@
 It is an object of its own, because earlier releases refuse unknown keys in a backup's record.
 """
 
-from __future__ import annotations
-
 import json
 from dataclasses import asdict
 
@@ -24,9 +22,9 @@ def read_block_size(repository: Repository, backup: str) -> int | None:
     """0: the volume had none, or an earlier release wrote the backup. None: it is damaged."""
     try:
         return int(json.loads(repository.read(f"pools/{backup}"))["block_size"])
-    except (NotFoundError, KeyError):
+    except NotFoundError, KeyError:
         return 0
-    except (StorageError, ValueError, TypeError):
+    except StorageError, ValueError, TypeError:
         return None
 
 
@@ -35,5 +33,5 @@ def read(repository: Repository, backup: str) -> Placement | None:
     try:
         stored = json.loads(repository.read(f"pools/{backup}"))
         return Placement(str(stored["pool"]), int(stored["replicas"]))
-    except (NotFoundError, StorageError, ValueError, KeyError, TypeError):
+    except NotFoundError, StorageError, ValueError, KeyError, TypeError:
         return None

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Backups are restored, and looked at whether they could be."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from contextlib import closing

@@ -2,8 +2,6 @@
 """The backups that a target has. Who writes one and who deletes old ones need no lock: each looks
 for the other's mark after it has set its own (docs/internals/backup-format.md)."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import logging

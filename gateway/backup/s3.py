@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Backup objects in an S3 bucket."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import time

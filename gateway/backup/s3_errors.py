@@ -4,8 +4,6 @@
 The library has few exception classes. The HTTP status and the cause are only in its text.
 """
 
-from __future__ import annotations
-
 import enum
 import html
 import re

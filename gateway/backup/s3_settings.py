@@ -5,8 +5,6 @@ The variables and files are those of the AWS command line. The object store libr
 and panics on a malformed value, so every value is checked here before a client exists.
 """
 
-from __future__ import annotations
-
 import configparser
 import functools
 import ipaddress

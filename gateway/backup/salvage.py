@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Reads what is left of a damaged backup."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from gateway.backup.layout import Piece, Range, Source, union
@@ -43,6 +41,6 @@ class ZeroFilled:
     def content(self, piece: Piece) -> bytes:
         try:
             return self._source.content(piece)
-        except (NotFoundError, StorageError):
+        except NotFoundError, StorageError:
             self._salvage.skip((part.offset, part.length) for part in piece.parts)
             return bytes(piece.length)

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """What an object of a backup looks like outside: compressed, and encrypted if there is a key."""
 
-from __future__ import annotations
-
 import hmac
 import os
 import threading

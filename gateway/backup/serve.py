@@ -2,8 +2,6 @@
 """A backup answers reads as a chunkserver does that has a snapshot, so that a volume can be used
 while it is being restored."""
 
-from __future__ import annotations
-
 import asyncio
 import bisect
 import contextlib

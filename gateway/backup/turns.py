@@ -6,8 +6,6 @@ what they lose by it, wherever it is in their way: at the disk, the processor or
 that is little it hardly rests; else it rests for so long that they keep most of their rate.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterator

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """A snapshot is read and written to a target: what has changed since the last backup."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import mmap
@@ -136,7 +134,7 @@ class Writer:
             return []
         try:
             return self._repository.pieces(self._plan.base)
-        except (NotFoundError, StorageError):
+        except NotFoundError, StorageError:
             return None
 
     def _write(
@@ -188,7 +186,7 @@ class Writer:
     def _repaired(self, piece: Piece, content: memoryview) -> bool:
         try:
             return self._repository.repair(piece, content)
-        except (AccessError, StorageError):  # the target may forbid overwriting
+        except AccessError, StorageError:  # the target may forbid overwriting
             return False
 
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """A client of the IO core that renews its certificate, which the core cannot do."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -5,8 +5,6 @@ All connections share one event loop in a background thread. A loop in the calle
 fail inside a running loop, and gRPC logs spurious errors when several loops use it concurrently.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 import time

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Progress and cancellation of long operations."""
 
-from __future__ import annotations
-
 import math
 import threading
 import time

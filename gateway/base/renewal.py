@@ -5,8 +5,6 @@ Several processes may do this for one directory. Each locks it only to write, ne
 so a process whose renewals fail does not hold up `copygate join`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

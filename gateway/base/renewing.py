@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Keeps the certificate of a connection valid for as long as the connection is open."""
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import logging

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Converts the library's results to the values that ``--json`` prints."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Mapping
 from datetime import datetime

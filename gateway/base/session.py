@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The address of a cluster, the credentials for it, and the clients that operations need."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import threading

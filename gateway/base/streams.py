@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Several things at once, and not faster than is wanted."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import time

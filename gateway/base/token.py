@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The text form of a join token."""
 
-from __future__ import annotations
-
 import base64
 import zlib
 
@@ -31,7 +29,7 @@ def decode(text: str) -> JoinToken:
         if raw[-4:] != _checksum(raw[:-4]):
             raise ValueError("wrong checksum")
         return decode_message(JoinToken, raw[:-4])
-    except (ValueError, ProtocolError):
+    except ValueError, ProtocolError:
         raise InvalidArgumentError(
             "the join token is incomplete or mistyped", hint="copy the whole token again"
         ) from None

@@ -2,8 +2,6 @@
 """A chunkserver's identity: passes the MDS's access list to the engine, which enforces it, and
 writes the engine's refusals to the audit log. See docs/internals/security.md."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -4,8 +4,6 @@
 The chunkserver registers an IP address, so its clients and peers never look up a name during IO.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import socket

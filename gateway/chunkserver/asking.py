@@ -4,8 +4,6 @@
 It runs beside the heartbeats, which can wait for a dead MDS or for a disk that hangs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

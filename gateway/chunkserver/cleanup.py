@@ -5,8 +5,6 @@ The reply to a heartbeat names the first of them. If that makes progress, a swee
 the rest, page by page. The MDS names again whatever fails, to the chunkserver that leads then.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging
@@ -162,7 +160,7 @@ class Cleanup:
     async def _lacks(self, key: tuple[int, int], chunks: Sequence[cl.ChunkId]) -> bytes:
         try:
             return await asyncio.to_thread(self._engine.lacks, *key, [c.chunk_id for c in chunks])
-        except (OSError, CopygateError):  # the replica was removed
+        except OSError, CopygateError:  # the replica was removed
             return bytes(len(chunks))
 
 

@@ -5,8 +5,6 @@ The MDS plans with heartbeats that are seconds old, and an idle raft group excha
 So before a leader changes the voters or hands over, it probes the members (`cg_raft_probe`).
 """
 
-from __future__ import annotations
-
 import enum
 from typing import TYPE_CHECKING
 

@@ -5,8 +5,6 @@ An update is one SQLite transaction, however many pages it has. The file therefo
 records as they were at one mark of the MDS.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

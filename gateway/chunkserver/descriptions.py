@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Keeps the chunkserver's copy of the volume descriptions current, and sends it to a recovery."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sqlite3

@@ -2,8 +2,6 @@
 """What the chunkserver's engine takes and gives. The engine itself is compiled (engine.pyx); tests
 bring another."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Literal, NamedTuple, Protocol
 

@@ -2,8 +2,6 @@
 """Raises the volumes' epochs that the MDS tells, and knows up to which of its revisions all
 copysets here have them."""
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import errno

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Small files of a chunkserver's folder that the host keeps."""
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Iterator

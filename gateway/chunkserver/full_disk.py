@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """A chunkserver that has run before waits for free space at its start, instead of exiting."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

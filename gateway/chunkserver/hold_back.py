@@ -5,8 +5,6 @@ Moving a replica off a full disk can take hours. Writes to the disk's chunks use
 meanwhile. The MDS decides when (gateway/mds/schedulers/relief.py).
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:

@@ -11,8 +11,6 @@ that does not answer, or is another cluster's, stops none of the IO of a chunkse
 host keeps trying.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

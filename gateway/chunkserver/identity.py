@@ -6,8 +6,6 @@ copy of it (gateway/mds/copysets/identity.py). The file has two slots that are w
 place: it needs no space on most file systems, and one slot is whole at any time.
 """
 
-from __future__ import annotations
-
 import copy
 import os
 import secrets

@@ -2,8 +2,6 @@
 """How far the MDS had come when it was heard last: the chunkserver remembers it, so that an MDS
 with old data is recognised (gateway/mds/rebuild/age.py)."""
 
-from __future__ import annotations
-
 import logging
 import os
 import time

@@ -5,8 +5,6 @@ It may be interrupted at any point: the mark that is written first says so until
 folder with it is not served.
 """
 
-from __future__ import annotations
-
 import shutil
 import uuid
 from pathlib import Path

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The replicas of a chunkserver: made, changed and deleted as the MDS says."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import logging

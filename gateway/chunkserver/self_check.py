@@ -5,8 +5,6 @@ Its peers cannot notice an expired certificate or a closed port, because their e
 connections keep working. So the chunkserver connects to itself. This does not need the MDS.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Measures the disk space of each replica. The MDS places and balances replicas by it."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -2,8 +2,6 @@
 """What every command has: the shared options, the two ways to answer (people, `--json`), the
 log."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import json

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate attach`, `detach` and `attached`: volumes as block devices of this machine."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

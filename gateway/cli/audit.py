@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate cluster audit`: the recent events of the audit log."""
 
-from __future__ import annotations
-
 import click
 
 from gateway.api.audit import EVENTS_MAX, AuditEvent, recent_events

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate backup ...`: volumes in a folder or an object store outside the cluster."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import click

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The `copygate backup` commands that get data back from a target."""
 
-from __future__ import annotations
-
 import functools
 import sys
 from typing import Any

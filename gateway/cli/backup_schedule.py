@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate backup run`: the backups of the [backup] table, for a timer."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import click

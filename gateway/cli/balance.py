@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate cluster`: what is wrong, what the schedulers do, and how evenly all is spread."""
 
-from __future__ import annotations
-
 import click
 
 from gateway.api import problems

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate bench`: what the IO core does on a volume, without NBD in between."""
 
-from __future__ import annotations
-
 import threading
 from typing import Any
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate check-disk`: what the units run before they use a data directory."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

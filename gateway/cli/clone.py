@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate clone` and `copygate flatten`: volumes that begin as a snapshot."""
 
-from __future__ import annotations
-
 import contextlib
 
 import click

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate completion SHELL`: prints what makes the shell complete our commands."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections.abc import Iterator

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Prints the condition of a volume, and `copygate volume forget-jobs`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import click

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate copyset` and `copygate retire`: the placement of replicas and leaders."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

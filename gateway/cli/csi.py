@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate csi`: the Container Storage Interface driver."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 from typing import TYPE_CHECKING

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate csi attachment`: the nodes that the CSI driver allows to use each volume."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import click

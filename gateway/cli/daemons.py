@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate chunkserver`: the daemon of one disk, in its own process."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from pathlib import Path

@@ -6,8 +6,6 @@ fio loads it, everything stops. Each step says what it does and what came out; a
 ends the demo with exit code 1.
 """
 
-from __future__ import annotations
-
 import filecmp
 import json
 import os

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate disk`: the data disks of all machines."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 
 import click

@@ -2,8 +2,6 @@
 """`copygate disk add`, `replace` and `remove`."""
 # ruff: noqa: PLC0415 - gateway.setup is slow to import
 
-from __future__ import annotations
-
 from functools import partial
 
 import click

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate fs`: creates, shows, changes, checks and deletes shared file systems."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 import click

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate fs mount` and `copygate fs unmount`."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import math

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """What the `copygate fs` commands share."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

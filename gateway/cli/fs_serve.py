@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate fs serve`: the metadata service of file systems."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate import` and `copygate export`."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import subprocess

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate iscsi`: what is exported is recorded by the MDS; `serve` runs a gateway's targets."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Reads the CHAP options of `copygate iscsi export`."""
 
-from __future__ import annotations
-
 import codecs
 import io
 import logging

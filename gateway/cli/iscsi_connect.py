@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate iscsi connect-script`: prints the commands that connect an initiator to an export."""
 
-from __future__ import annotations
-
 import click
 
 from gateway.cli.app import VOLUME, App, pass_app

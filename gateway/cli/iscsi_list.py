@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Prints `copygate iscsi list` and `copygate iscsi sessions`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import click

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate join`: turns a token into an identity on this machine."""
 
-from __future__ import annotations
-
 import sys
 from datetime import datetime
 from pathlib import Path

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate volume locate`: which chunk has a byte of a volume, and who has its replicas."""
 
-from __future__ import annotations
-
 import click
 
 from gateway.api.volumes import Volumes

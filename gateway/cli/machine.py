@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate machine`: the services and disks of each machine."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 import click

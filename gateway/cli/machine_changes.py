@@ -2,8 +2,6 @@
 """The commands of `copygate machine` that change one, and `cluster replace-secrets`."""
 # ruff: noqa: PLC0415 - gateway.setup is slow to import
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 

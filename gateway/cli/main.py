@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The entry point: finds the command, reads the configuration, turns errors into messages."""
 
-from __future__ import annotations
-
 import difflib
 import errno
 import importlib

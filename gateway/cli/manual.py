@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate manual`: prints the manual that is installed with this version."""
 
-from __future__ import annotations
-
 import difflib
 from pathlib import Path
 

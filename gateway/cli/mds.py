@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate mds`: the metadata server, and what is done to its data."""
 
-from __future__ import annotations
-
 from dataclasses import asdict
 from functools import partial
 from pathlib import Path

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Translates a call from mount(8) into the arguments of `copygate fs mount`."""
 
-from __future__ import annotations
-
 import getopt
 import os
 import re

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate volume move`: a volume changes its pool."""
 
-from __future__ import annotations
-
 import click
 
 from gateway.api.volumes import Volumes

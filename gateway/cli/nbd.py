@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate nbd serve`: volumes over NBD, by the core's own server or by nbdkit."""
 
-from __future__ import annotations
-
 import socket
 from pathlib import Path
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The entry point of the TLS relay, which only an NBD server starts."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import sys

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate pool`: the capacity and the number of replicas of each pool."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Iterable

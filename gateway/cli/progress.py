@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Shows the progress of a library operation."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

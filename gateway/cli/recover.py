@@ -2,8 +2,6 @@
 """`copygate recover`: repairs a cluster that has lost servers or their metadata."""
 # ruff: noqa: PLC0415 - gateway.setup is slow to import
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

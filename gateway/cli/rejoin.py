@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate rejoin`: a chunkserver's folder that the cluster refuses comes back as an empty one."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

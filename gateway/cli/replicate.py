@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate replicate`, `replicas` and `promote`: a second site has the states of a volume."""
 
-from __future__ import annotations
-
 import logging
 import time
 

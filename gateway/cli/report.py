@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate report`: the last day of the cluster, printed or mailed."""
 
-from __future__ import annotations
-
 import os
 import socket
 from datetime import UTC, datetime, timedelta

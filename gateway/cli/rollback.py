@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The output of a rollback."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate scrub`: has chunkservers check all their blocks now."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import click

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate cluster init`, `token`, `secure` and `renew-authority`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

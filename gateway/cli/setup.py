@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate setup`: makes this machine part of a cluster."""
 
-from __future__ import annotations
-
 import sys
 from functools import partial
 from pathlib import Path

@@ -4,8 +4,6 @@
 They import gateway.setup only when they run, because that is slow.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial

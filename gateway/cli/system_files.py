@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate system-files`: lists, prints and installs the units and other files of the wheel."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

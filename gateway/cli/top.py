@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate top`: the load of each volume."""
 
-from __future__ import annotations
-
 import shutil
 import sys
 import time

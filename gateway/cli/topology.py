@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate topology`: pools and servers as a TOML file."""
 
-from __future__ import annotations
-
 import sys
 import tomllib
 from pathlib import Path

@@ -8,8 +8,6 @@ Only the command line counts. The environment and the configuration file serve m
 setting that one of them does not need is no mistake.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NamedTuple

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate up`: a whole store in one process, which offers its volumes over NBD."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Callable

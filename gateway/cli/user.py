@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate user`: the people, machines and clients that may use a secured cluster."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import click

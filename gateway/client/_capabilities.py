@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """What a metadata server can do beyond the requests that CurveBS answers for every owner."""
 
-from __future__ import annotations
-
 from enum import Flag, auto
 from typing import TYPE_CHECKING, Any
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Explains the refusals of CurveBS's metadata server, which replies with only a status."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from gateway.proto import nameserver2_pb2 as ns

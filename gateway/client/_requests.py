@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Requests of which the library needs more than the released methods of MdsClient offer."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import TYPE_CHECKING
 

@@ -6,8 +6,6 @@ fingerprints. It sends the token's secret only to a server that this authority h
 MDS, or to a Unix socket.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The gRPC channel to one metadata server: with TLS if the caller has an identity."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

@@ -4,8 +4,6 @@
 csrc/volume/mds/mds.c reads the same file.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from pathlib import Path
 
@@ -21,7 +19,7 @@ def further_servers(known: Collection[str]) -> list[str]:
     try:
         words = Path(FILE).read_text().strip().split(",")
         listed = [str(parse_endpoint(word).grpc_beside) for word in words]
-    except (OSError, ValueError, CopygateError):
+    except OSError, ValueError, CopygateError:
         return []
     new = [address for address in listed if address not in known]
     return new if len(new) < len(listed) else []

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """A typed client of the metadata server, for the library and for daemons."""
 
-from __future__ import annotations
-
 import copy
 import os
 import secrets

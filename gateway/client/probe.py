@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Tests whether a server answers on a new connection, made in the way that the IO core makes it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import resource

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """A client of the MDS's SecurityService."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Self, TypeVar
 

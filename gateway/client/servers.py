@@ -5,8 +5,6 @@ One that does not lead says who does, or that nobody does yet: then the others a
 answers or the time is over. So a command outlives an election.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable

@@ -12,8 +12,6 @@ settings of its own. A name that is not known is refused, with the nearest one t
 mistyped option that is silently ignored costs somebody a night.
 """
 
-from __future__ import annotations
-
 import difflib
 import logging
 import os

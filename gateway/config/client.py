@@ -6,8 +6,6 @@ the configuration file, as it does for a command. csrc/volume/settings.c has the
 tests/interop/test_cluster_choice.py checks that they agree.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Mapping

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Finds COPYGATE_ variables that were meant for a backup command but have no effect."""
 
-from __future__ import annotations
-
 import difflib
 import os
 import re

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Checks the arguments of CSI calls: parameters, capabilities and sizes. Pure functions."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The grants of nodes as an administrator sees them."""
 
-from __future__ import annotations
-
 import builtins
 from dataclasses import dataclass
 

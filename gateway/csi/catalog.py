@@ -10,8 +10,6 @@ formatting/VOLUME   The UUID of a file system whose creation has not completed.
 node/ID             The node runs the driver.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import re
@@ -102,7 +100,7 @@ class Catalog:
         if is_path(volume_id) and self.get(GARBAGE + volume_id) is None:
             try:
                 found = namespace.get(self.session, volume_id)
-            except (NotFoundError, InvalidArgumentError):
+            except NotFoundError, InvalidArgumentError:
                 pass
             else:
                 permission.check(self.session, volume_id, Operation.CSI)

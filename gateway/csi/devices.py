@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The block devices of a node. They outlive the driver, which resumes their supervision."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The process of `copygate csi`."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import threading

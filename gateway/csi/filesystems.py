@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Recognizes, creates, checks, mounts and grows file systems."""
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Sequence

@@ -2,8 +2,6 @@
 """Mount points and read-only loop devices. Nothing here accesses a mounted file system, which may
 have failed."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The Node service: checks requests, and publishes staged volumes to pods."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from pathlib import Path

@@ -5,8 +5,6 @@ IO on a device can block for as long as the cluster is unreachable, and cannot b
 child processes do such IO, so the driver can always be restarted.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

@@ -9,8 +9,6 @@ completes the change unless another attempt was recorded. So the controller that
 opened the volume last, and the MDS refuses the takeover of a delayed one.
 """
 
-from __future__ import annotations
-
 import contextlib
 import secrets
 import shlex

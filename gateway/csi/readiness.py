@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Reports through a file that the driver's settings work, so that a probe need not start Python."""
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Removes deleted volumes and snapshots from the cluster once nothing depends on them."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import threading

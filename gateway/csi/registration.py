@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Makes a node known to the controller, as soon as the cluster can be reached."""
 
-from __future__ import annotations
-
 import logging
 import threading
 import time

@@ -5,8 +5,6 @@ The volume itself stays unchanged, and no node waits for another. The names are 
 grant before the objects exist, and the end of the grant turns them into garbage.
 """
 
-from __future__ import annotations
-
 import contextlib
 
 from gateway.api.clones import Clones

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Renews the identity in a Kubernetes Secret. Pods mount it read-only and see the new files."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The driver's gRPC server, and the Identity service."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import re

@@ -5,8 +5,6 @@ The catalog has a VolumeRecord at shared/STEM for each. Once that is ready, its 
 distinguishes the file system from a later one with the same name.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import logging

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The Controller service for shared claims, behind a Router."""
 
-from __future__ import annotations
-
 from gateway.csi import shared
 from gateway.csi.arguments import Mode, require
 from gateway.csi.catalog import ID_MAX, NODE, VOLUME, Catalog, stem_of_name

@@ -4,8 +4,6 @@
 The driver calls it with two RPCs of the Node service. The two can be of different releases.
 """
 
-from __future__ import annotations
-
 import asyncio
 import collections
 import logging

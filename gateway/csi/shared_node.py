@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The Node service for shared claims, behind a Router."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import threading

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The mount points of shared claims: one FUSE mount on a node, and a bind mount for each pod."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from pathlib import Path

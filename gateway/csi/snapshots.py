@@ -5,8 +5,6 @@ The ID of a snapshot that the driver has created is its name in the cluster. Any
 be used as a source under the ID VOLUME@NAME.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 

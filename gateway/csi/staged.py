@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The records of the volumes on a node. Like the devices, they last until the node restarts."""
 
-from __future__ import annotations
-
 import hashlib
 from pathlib import Path
 

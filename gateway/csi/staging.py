@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Stages a volume on a node: attaches it, formats it if it is blank, and mounts it."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import time
@@ -81,7 +79,7 @@ class Staging:
         self.records.put(record)
         try:
             self._set_up(record, kind)
-        except (CopygateError, OSError):
+        except CopygateError, OSError:
             # After a final error, the kubelet does not unstage the volume.
             with contextlib.suppress(CopygateError, OSError):
                 self.unstage(record)

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Errors as the gRPC status codes that the CSI specification names."""
 
-from __future__ import annotations
-
 from grpc import StatusCode
 
 from gateway import errors

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Creates, expands, lists and deletes the volumes that Kubernetes knows."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Mapping
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The audit log: one JSON line for each change and each refusal. See docs/monitoring.md."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import logging
@@ -141,7 +139,7 @@ def _contains(line: str, text: str) -> bool:
     try:
         record = json.loads(line)
         datetime.fromisoformat(record["time"])
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return False
     if "\\" in line:
         line = json.dumps(record, ensure_ascii=False)

@@ -7,8 +7,6 @@ of a daemon (gateway/daemon/lifecycle.py) logs it and ends the process, which it
 again.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine
 from typing import Any, TypeVar

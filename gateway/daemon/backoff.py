@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The pauses between tries: each is twice as long as the one before, up to a longest."""
 
-from __future__ import annotations
-
 import random
 
 

@@ -5,8 +5,6 @@ What differs between programs (nbdkit, tgtd) is a Launch, which says how to star
 functions: one returns when it serves, the other asks it to end.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import importlib.util
@@ -57,7 +55,7 @@ def end_orphan(pidfile: Path, name: str) -> None:
     try:
         pid = int(pidfile.read_text(encoding="ascii"))
         descriptor = syscalls.pidfd_open(pid)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return
     try:
         words = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Keeps a unit from starting on the root file system in place of a disk that is not mounted."""
 
-from __future__ import annotations
-
 import json
 import os
 import pwd

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """A daemon's folder: made for its user alone, and held by one daemon at a time."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

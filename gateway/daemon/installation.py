@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Which version this process runs, and whether another has been installed since it started."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import socket

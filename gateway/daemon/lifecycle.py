@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The life of a daemon: it serves until a signal, and stops in order."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -12,8 +12,6 @@ Two kinds of files in a user's run directory remember the address of 46a71d0, 12
 was running while another one listened there.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import socket
@@ -63,7 +61,7 @@ def read(folder: Path) -> About | None:
             tuple(parse_endpoint(v, any_port=True) for key, _, v in lines if key == "address"),
             next((value for key, _, value in lines if key == "cluster"), ""),
         )
-    except (OSError, ValueError, InvalidArgumentError):
+    except OSError, ValueError, InvalidArgumentError:
         return None
 
 

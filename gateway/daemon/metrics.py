@@ -5,8 +5,6 @@ A page is the daemon's own registry (prometheus_client) and the texts of others 
 engines in C, child processes. They count by themselves, and are asked when somebody looks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -198,7 +196,7 @@ async def serving(
             if connections <= AT_ONCE:
                 async with asyncio.timeout(REQUEST_TIMEOUT_S):
                     await _answer(reader, writer, answers)
-        except (OSError, TimeoutError, asyncio.IncompleteReadError, asyncio.LimitOverrunError):
+        except OSError, TimeoutError, asyncio.IncompleteReadError, asyncio.LimitOverrunError:
             log.debug("a metrics request failed or timed out")
         finally:
             connections -= 1

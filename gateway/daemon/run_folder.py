@@ -13,8 +13,6 @@ Who may enter the folder may do everything: it is for its user alone, or for a g
 names are short however long the data folder's is, since a socket's path has 107 bytes at most.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import grp

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Finds the physical disks below a directory, and reads their names and health with smartctl."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

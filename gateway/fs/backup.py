@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Backups of file systems. Each is complete in itself; see docs/internals/filesystem.md."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

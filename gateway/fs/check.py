@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Compares a file system's metadata with its data, and reclaims leaked space."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterator

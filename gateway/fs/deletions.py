@@ -6,8 +6,6 @@ What was deleted before that listing was no longer a part of the directory. All 
 are in the order of deletion.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 

@@ -10,8 +10,6 @@ Slices record their version and time. A chunk keeps those of the slices that com
 replaced, and the inode those of its latest erasures.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Iterator
 from typing import NamedTuple, TypeVar
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Calls to the file metadata service, which are repeated until its leader answers."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

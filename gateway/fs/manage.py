@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The steps of creating and deleting file systems. Each can be repeated."""
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import os

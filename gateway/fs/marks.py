@@ -6,8 +6,6 @@ marks sort after earlier ones. The store records the ID and the last revision of
 copy does not catch up by being started or changed.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import secrets

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Backups of the stores of file metadata services, which are made together with that of the MDS."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from functools import partial

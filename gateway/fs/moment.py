@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """A file system as it was at one moment, for a check or a backup."""
 
-from __future__ import annotations
-
 import contextlib
 import secrets
 import struct

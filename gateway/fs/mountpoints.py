@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The mounts of this machine: finding them, starting their processes, and unmounting."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Carries the records of a file system to another service. See service/moves.py for the rules."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ DIRECTORY has the registration of each service, and the placement of each file s
 of a file system has its service's registration too, so that a client needs no wider scope.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Iterator

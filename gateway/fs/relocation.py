@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Joins a file system's metadata and objects again, after one of them has moved."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import secrets
@@ -98,7 +96,7 @@ def _is_other_store(backend: ObjectBackend, old: pb.FileSystem) -> bool:
             return loop.wait(asyncio.wait_for(look(), FORMER_S))
     except OperationCancelledError:
         raise
-    except (CopygateError, TimeoutError):
+    except CopygateError, TimeoutError:
         return False
     finally:
         backend.run(Kind.DELETE, partial(store.delete, [name]))

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The reports of a file metadata service to the MDS, for status, discovery and `cluster secure`."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

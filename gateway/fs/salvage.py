@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Reads the data for a backup or a check, passes over damaged slices, and names their files."""
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Iterator

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """What commands do with all metadata services: choose one, and list their file systems."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections import Counter

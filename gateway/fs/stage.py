@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """What commands do with the stage of a file system. Each step can be repeated."""
 
-from __future__ import annotations
-
 import contextlib
 import secrets
 import time
@@ -66,7 +64,7 @@ def turn_on(cluster: Session, link: BlockingLink, size: int, pool: str | None) -
         )
     try:
         link.call(set_stage=pb.SetStage(uuid=system.uuid, bytes=size, id=stage.stage_id))
-    except (BusyError, NotFoundError):
+    except BusyError, NotFoundError:
         if not system.stage_id:
             volume.destroy(cluster, stage)
         raise
@@ -142,7 +140,7 @@ def _upload(slices: Slices, staged: pb.Staged) -> bool:
     part = staged.slice
     try:
         slices.backend.write(part.address, slices.read(part, 0, part.length))
-    except (DamagedError, TakenError):
+    except DamagedError, TakenError:
         return False
     return True
 

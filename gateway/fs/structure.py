@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Checks that the records of a file system agree with each other."""
 
-from __future__ import annotations
-
 import os
 import stat
 from collections import Counter

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Lists, restores and empties the trash of a file system."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import posixpath

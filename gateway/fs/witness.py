@@ -6,8 +6,6 @@ numbers and addresses of each file system. No number above it is given out and e
 it, so even a copy that is too recent to be detected repeats no number.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

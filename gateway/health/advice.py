@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Assesses a cluster that is not healthy: how serious it is, and what to do next."""
 
-from __future__ import annotations
-
 import shlex
 from collections import Counter
 from collections.abc import Iterator

@@ -4,8 +4,6 @@
 Lists, the status, the metrics and the web page all show the result of `assess`. See decision 76.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Iterator

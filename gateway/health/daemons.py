@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The version of each daemon, and which daemons have to be restarted after an upgrade."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 

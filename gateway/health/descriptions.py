@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Warns if a metadata recovery might not find current descriptions of the volumes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from gateway.proto.cluster_pb2 import DescriptionCoverage

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Warns about certificates whose renewal is overdue, and about an authority that expires."""
 
-from __future__ import annotations
-
 import contextlib
 import shlex
 import time

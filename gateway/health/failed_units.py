@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Words the failures of nightly jobs. They are warnings of the status, and alerts of the mail."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from gateway.health.faults import Problem

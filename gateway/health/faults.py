@@ -6,8 +6,6 @@ for, and no volume or file system has a fault. `copygate status`, `copygate clus
 metrics all use this one list of faults.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace

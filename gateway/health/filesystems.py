@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The health of shared file systems, as their metadata service reports it. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
 

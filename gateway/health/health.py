@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Queries the status of a cluster and decides whether it is healthy."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace

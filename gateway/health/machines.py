@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Groups a cluster's services and disks by machine. Pure."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

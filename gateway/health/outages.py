@@ -4,8 +4,6 @@
 It uses only what the MDS knows too, so that a fault has one key in the status and in the timeline.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence

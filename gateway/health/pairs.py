@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The state of pools in which one of two replicas can continue, and of their witness. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Derives the state of a LUN's paths from the reports of the iSCSI gateways. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 
 from gateway.proto.conditions_pb2 import LunFacts

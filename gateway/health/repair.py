@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """How far a repair has come, and which replicas do not advance. Sizes are in bytes."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from gateway.proto import cluster_pb2 as cl

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The iSCSI exports that would stop with one machine. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The types that describe a cluster's status. Sizes are in bytes and times in ISO 8601."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from gateway.base.results import OMIT_IF_NONE

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The conditions of a cluster's volumes, for the status and for lists."""
 
-from __future__ import annotations
-
 import contextlib
 from collections import Counter
 from collections.abc import Iterator, Sequence

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Finds the one disk in a tar (OVA) or zip archive."""
 
-from __future__ import annotations
-
 import contextlib
 import html
 import re

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Takes a volume's logical block size from its content, where no record has followed the data."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from gateway.errors import BusyError, CopygateError, OperationCancelledError, UnsupportedError
@@ -55,7 +53,7 @@ def follow_content(session: Session, path: str, volume: Volume, monitor: Monitor
         return
     try:
         session.call(SetBlockSizeRequest(fileName=path, block_size=found))
-    except (BusyError, UnsupportedError):
+    except BusyError, UnsupportedError:
         option = "--512e" if found == sectors.SIZES[0] else "--4kn"
         monitor.notify(
             f"the image has blocks of {found} bytes, but {path} is exported with {recorded}; "

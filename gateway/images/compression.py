@@ -5,8 +5,6 @@ The libraries' file objects are not strict enough. LZMAFile and BZ2File take a d
 member for the end of the file, and zstandard's reader accepts a truncated frame.
 """
 
-from __future__ import annotations
-
 import bz2
 import lzma
 import os

@@ -5,8 +5,6 @@ QEMU cannot be left to do either. Even `qemu-img info` opens the extents and dat
 image names, and most drivers read zeros beyond the end of a truncated file.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from pathlib import Path

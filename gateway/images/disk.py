@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The contents of a virtual disk, wherever they are stored."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import TypeAlias

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Errors about image files."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 from collections.abc import Iterator

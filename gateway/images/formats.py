@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The names of image formats, and how to recognise them by content or by file name."""
 
-from __future__ import annotations
-
 import re
 import struct
 import tarfile

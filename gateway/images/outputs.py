@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Sequential writers for files, devices, pipes and compressed data."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import select

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Checks of qcow and qcow2 files (docs/interop/qcow2.txt in QEMU)."""
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Iterator
 

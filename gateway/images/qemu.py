@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Runs qemu-img, and reads and writes containers through qemu-nbd and libnbd."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import functools

@@ -4,8 +4,6 @@
 libblkid and libfdisk cannot do this: they take the size from the device.
 """
 
-from __future__ import annotations
-
 import struct
 import zlib
 from collections.abc import Callable

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Opens an image for import: removes compression and archives until a disk remains."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

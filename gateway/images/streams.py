@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Input that is read once from start to end, and input with random access."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import io

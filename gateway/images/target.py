@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Writes an image for export. Only a regular file is ever replaced, and only by a complete one."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os
@@ -100,7 +98,7 @@ def write_image(
 def _mode(path: Path) -> int | None:
     try:
         return path.stat().st_mode
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
 
 

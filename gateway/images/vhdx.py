@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Reads from a VHDX file what QEMU does not report (Microsoft's MS-VHDX specification)."""
 
-from __future__ import annotations
-
 from uuid import UUID
 
 from gateway.images.disk import Range

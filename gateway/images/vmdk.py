@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Checks of VMDK descriptors and sparse extents (VMware's Virtual Disk Format 5.0)."""
 
-from __future__ import annotations
-
 import re
 
 from gateway.images.errors import ImageError, damaged

@@ -7,8 +7,6 @@ renew its lease after an outage of the MDS. Of a gateway that the MDS calls sile
 only has to show that this one was not cut off together with it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

@@ -4,8 +4,6 @@
 The units forbid netlink sockets, which getifaddrs and pyroute2 need. See netdevice(7).
 """
 
-from __future__ import annotations
-
 import array
 import contextlib
 import errno

@@ -5,8 +5,6 @@ Holding the address is not enough. A gateway that is cut off from the hosts' net
 and must not take the LUNs from the gateway that the hosts reach.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

@@ -6,8 +6,6 @@ record appears anywhere else in it, not even in a comment. Each script is one co
 that it can be pasted: the shell reads all of it before it prompts for a secret.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 import shlex

@@ -5,8 +5,6 @@ A connection carries one request and one answer, each a line of JSON. Who may op
 ask: it is for this user alone.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

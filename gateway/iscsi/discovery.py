@@ -5,8 +5,6 @@ Each tgtd knows its own target alone. The backing store module answers for it, f
 gateway writes; csrc/frontends/tgt/iscsi/discovery.h says what is in it.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterable, Iterator
 from pathlib import Path

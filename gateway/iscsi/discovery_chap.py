@@ -5,8 +5,6 @@ No tgtd can do this: each knows only its own target's account, and the initiator
 only after the challenge. A tgtd continues the login at the operational stage.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import hmac
@@ -50,7 +48,7 @@ async def authenticate(login: LoginSocket, first: Request, targets: Sequence[Wan
     request = await login.peek()
     try:
         keys = _verify(request.keys, number, challenge, targets)
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         raise _refuse(login, request, "its CHAP name or secret is wrong or missing") from None
     user = request.keys["CHAP_N"]
     while not request.transits and login.responses < REQUESTS_MAX:

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Changes the MDS's records of iSCSI exports."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 

@@ -4,8 +4,6 @@
 Each gateway of such an export has the same portal and port group (decision 106).
 """
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 from collections.abc import Iterable, Sequence

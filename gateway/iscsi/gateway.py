@@ -6,8 +6,6 @@ changes. A target that cannot be served says so and is tried again; the others g
 While the MDS is away what runs goes on as it is.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib

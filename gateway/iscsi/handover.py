@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Passes connections to a tgtd, whose module receives them in tgtd/handover.c."""
 
-from __future__ import annotations
-
 import asyncio
 import fcntl
 import socket

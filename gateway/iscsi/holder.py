@@ -2,8 +2,6 @@
 """A gateway's part in its floating addresses: it tells copygate-portal which addresses to compete
 for and how well it could serve them, and reports which ones this machine holds (decision 106)."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

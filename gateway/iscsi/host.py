@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Runs an iSCSI gateway in the caller's event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

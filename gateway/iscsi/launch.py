@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """How a tgtd is started: its program, module, command line and environment."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from pathlib import Path

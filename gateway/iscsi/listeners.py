@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The listening sockets of a gateway's portals."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket
@@ -109,7 +107,7 @@ class Listeners:
     def _accept(self, bound: socket.socket) -> None:
         try:
             connection, _ = bound.accept()
-        except (BlockingIOError, ConnectionError):
+        except BlockingIOError, ConnectionError:
             return
         except OSError:
             asyncio.get_running_loop().remove_reader(bound)

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Login requests and responses (RFC 7143, 11.12 and 11.13) on a connection that no tgtd has yet."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import struct

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Collects the sessions and refused logins of a gateway's targets for its report to the MDS."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Mapping

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The states of a tgtd's LUNs, as its backing store logs them (state/role.c in the module)."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """What an iSCSI gateway tells Prometheus of its targets; of their volumes each tgtd tells."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily

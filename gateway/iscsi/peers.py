@@ -4,8 +4,6 @@
 The MDS keeps reports only in memory, and can fail together with the holder. So this remembers them.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Container
 from dataclasses import dataclass

@@ -6,8 +6,6 @@ helps a host and harms none: every host of the active gateway must be logged in 
 gateway then fails the same test, so it does not take the LUN back.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

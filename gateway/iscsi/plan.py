@@ -8,8 +8,6 @@ tgtd is being set up is refused a connection, which it tries again, and does not
 without its logical units, which it would take for a loss.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import TypeAlias

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """A gateway's portals: passes each connection to the tgtd that its login names (decision 72)."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

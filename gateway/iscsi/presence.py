@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Tracks which hosts use a target on this gateway. A host is an initiator name."""
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Set

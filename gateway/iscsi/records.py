@@ -5,8 +5,6 @@ A change is declarative: what is given is so afterwards, what is not given stays
 same change again changes nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 

@@ -5,8 +5,6 @@ tgtd's text is made for people: what is not understood is passed over, and what 
 at its default.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 

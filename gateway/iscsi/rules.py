@@ -5,8 +5,6 @@ Sources: RFC 7143 sections 4.2.7 (names) and 9.2.1 (CHAP secrets), RFC 3721; wha
 Windows' initiator, whose secrets have 12 to 16 characters.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import ipaddress

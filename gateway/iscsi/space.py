@@ -5,8 +5,6 @@ One request to the MDS serves all targets. Every round repeats every report, so 
 restarted tgtd needs no special case. The format is in csrc/frontends/tgt/scsi/space.h.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Mapping

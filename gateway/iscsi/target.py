@@ -6,8 +6,6 @@ stall or a crash to one target. Each has its own folder, with its management soc
 installed into /usr/lib: the backing store is loaded by LD_PRELOAD, of tgtd alone.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

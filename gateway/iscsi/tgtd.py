@@ -6,8 +6,6 @@ request, a fixed structure in the machine's byte order and then text, and one an
 error code and text. tgtd answers one request after another, on the thread that serves IO.
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import struct

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The library's entry point: ``connect()``."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from threading import Event

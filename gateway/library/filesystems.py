@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The shared file systems of a cluster."""
 
-from __future__ import annotations
-
 import builtins
 from collections.abc import Sequence
 from threading import Event

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """How a metadata server is set up."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from dataclasses import dataclass, field

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Lists the daemons that report to this server, with their versions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from gateway.daemon import installation

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Keeps the last report about each chunkserver's physical disks, which outlives the disks."""
 
-from __future__ import annotations
-
 from gateway.daemon.smart import DEVICES_MAX, TEXT_MAX
 from gateway.mds.store import Space, Transaction, parse, put_record, u32
 from gateway.mds.store.refusal import ClusterRefusalError

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """How a metadata server comes to lead: at once if it is alone, or by an election in etcd."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

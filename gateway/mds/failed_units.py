@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The nightly jobs whose last run has failed, as their systemd units report it."""
 
-from __future__ import annotations
-
 from gateway.mds.store import Space, Transaction, parse, put_record
 from gateway.mds.store.refusal import ClusterRefusalError
 from gateway.proto.conditions_pb2 import UnitResult

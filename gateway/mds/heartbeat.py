@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """What chunkservers say and are told: their registration, their heartbeats."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

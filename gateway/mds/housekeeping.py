@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """What the server does by itself: ends leases, purges what was deleted, checks its records."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The methods of WebService that list volumes, their clients and audit events."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Iterator
@@ -67,7 +65,7 @@ class Listings:
                         txn, context.caller(request), scope, request, select
                     )
                 )
-            except (StorageError, NoSpaceError):  # it may have read changes that were rolled back
+            except StorageError, NoSpaceError:  # it may have read changes that were rolled back
                 self._index.is_loaded = False
                 raise
 

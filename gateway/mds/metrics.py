@@ -7,8 +7,6 @@ the cluster. Labels have few values: a series for each volume or copyset of a la
 be more than Prometheus can hold.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from heapq import nlargest

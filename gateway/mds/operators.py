@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """What operators ask for: the cluster's status, and changes of its chunkservers and copysets."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Lists pools and changes their number of replicas."""
 
-from __future__ import annotations
-
 import logging
 from functools import partial
 from typing import Any

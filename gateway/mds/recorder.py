@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Observes the cluster for the daily report, and keeps the timeline in the store."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

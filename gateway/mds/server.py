@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The metadata server as its host process sees it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc

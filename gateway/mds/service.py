@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """All services of a metadata server that serves."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 

@@ -2,8 +2,6 @@
 """Whom Prometheus has to ask: everybody that the metadata server knows to serve metrics, in the
 form of Prometheus' HTTP service discovery."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """A term: one life of a leader. It has a store, and knows nothing yet of who is there."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

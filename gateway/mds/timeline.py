@@ -4,8 +4,6 @@
 Records are limited by their number and not by their age, so a wrong clock erases none of them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from gateway.health import faults

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """What earlier versions stored, brought to the present form (gateway/mds/store/file.py)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from gateway.mds.copysets import copysets, pool

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """A client's part of NBD's handshake (fixed newstyle), up to where requests may follow."""
 
-from __future__ import annotations
-
 import socket
 import struct
 from dataclasses import dataclass, replace

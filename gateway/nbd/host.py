@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The IO core's own NBD server, in this process."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

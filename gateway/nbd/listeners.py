@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Finds the processes of this machine that listen at a TCP address."""
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import struct

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The numbers and layouts of NBD's negotiation, as in csrc/frontends/nbd/protocol.h."""
 
-from __future__ import annotations
-
 import struct
 
 GREETING = b"NBDMAGICIHAVEOPT"

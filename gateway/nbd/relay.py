@@ -5,8 +5,6 @@ It accepts clients until its standard input ends, which happens when its server 
 upgraded. It then serves the clients that it has, and exits after the last one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -91,7 +89,7 @@ class Relay:
                     self._start(
                         sock, written(*address[:2]) if isinstance(address, tuple) else "unix"
                     )
-                except (BlockingIOError, ConnectionError):
+                except BlockingIOError, ConnectionError:
                     continue  # during an upgrade, two relays accept
                 except OSError as error:
                     log.warning("cannot accept a client: %s; retrying", reason_of(error))

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Who a TLS client of the NBD server is, and which volumes it may use."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hmac
@@ -141,5 +139,5 @@ def presented_name(session: TlsSession) -> str:
         subject = x509.load_der_x509_certificate(session.peer_certificate).subject
         names = subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)
         return str(names[0].value) if names else subject.rfc4514_string()
-    except (ValueError, TypeError, KeyError, x509.InvalidVersion):
+    except ValueError, TypeError, KeyError, x509.InvalidVersion:
         return ""

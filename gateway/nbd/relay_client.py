@@ -5,8 +5,6 @@ The relay follows the protocol's FORCEDTLS mode. It passes on only the options t
 option that the server learns later cannot bypass the checks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The server's side of the TLS relay: the socket between the two, and the relay's process."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

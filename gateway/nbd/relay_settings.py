@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """What an NBD server passes to its TLS relay, as one line on the relay's standard input."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import asdict, dataclass, field
 

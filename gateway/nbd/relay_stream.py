@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """A socket of the TLS relay. It never reads ahead, so no plain byte can pass for a TLS one."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Where `copygate nbd serve` keeps the record of its clients."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The TLS options of an NBD server or client, and the files that they name."""
 
-from __future__ import annotations
-
 import os
 import re
 from dataclasses import dataclass

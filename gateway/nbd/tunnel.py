@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The client's end of a TLS connection, presented as a plain socket that the kernel can use."""
 
-from __future__ import annotations
-
 import ctypes
 import select
 import socket

@@ -8,8 +8,6 @@ on; without the old server its successor does, with the connections if it has go
 clients that connect again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

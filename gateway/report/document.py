@@ -4,8 +4,6 @@
 This module alone escapes content, so that a name is never markup or a control sequence.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from html import escape

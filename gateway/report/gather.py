@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Queries a cluster for its daily report."""
 
-from __future__ import annotations
-
 import time
 
 from gateway import cancellation

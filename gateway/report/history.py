@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Computes faults, gaps, growth and load from the timeline that the MDS has recorded. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import UTC, datetime
 

@@ -5,8 +5,6 @@ Each recipient has a state and a mail of its own. So an address that the server 
 loses its mail nor makes the others receive theirs again.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import socket
@@ -147,7 +145,7 @@ class _State:
             stored = {to: Alerts.from_json(one) for to, one in json.loads(self._saved).items()}
         except FileNotFoundError:
             pass
-        except (AttributeError, KeyError, TypeError, ValueError):
+        except AttributeError, KeyError, TypeError, ValueError:
             log.warning("%s is damaged; the faults that last are mailed again", path)
         self.alerts = {to.addr_spec: stored.get(to.addr_spec, Alerts()) for to in recipients}
         # A mistyped address may have been corrected. Lasting faults are found again anyway.

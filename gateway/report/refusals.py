@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Does not repeat what the mail server has refused, because that can lock the account."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from datetime import datetime

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The types of the daily report. Sizes are in bytes."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from datetime import datetime
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Sends a document as a mail, through an SMTP server."""
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import hashlib

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Puts the daily report and the alerts into words. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import datetime
 

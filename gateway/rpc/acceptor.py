@@ -7,8 +7,6 @@ the cluster or learn why it is refused. The server must therefore still check ev
 kinds are limited in number, bytes and time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

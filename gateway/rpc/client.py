@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """A baidu_std client on asyncio: one connection, many calls at once, replies in any order."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging

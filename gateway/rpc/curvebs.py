@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """What clients and metadata servers of CurveBS agree on beside the messages."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import hmac

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Where a server listens: ``127.0.0.1:67``, ``[::1]:67``, ``localhost:67`` or ``unix:/path``."""
 
-from __future__ import annotations
-
 import ipaddress
 import os
 import re
@@ -136,7 +134,7 @@ def parse_endpoint(text: str, what: str = "the address", *, any_port: bool = Fal
         )
     try:
         return Endpoint(host=_parse_host(host), port=port)
-    except (ValueError, OSError):
+    except ValueError, OSError:
         raise InvalidArgumentError(
             f"{what} is not a valid address: '{text}'",
             hint="the host must be a name, an IPv4 address or an IPv6 address in brackets",

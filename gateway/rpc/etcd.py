@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """A client of etcd on grpc.aio: several members, of which any that answers will do, and TLS."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The settings of an etcd client: member URLs, certificates, user and password."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -35,7 +33,7 @@ def parse_url(url: str) -> Address:
             endpoint = parse_endpoint(str(Endpoint(host=parts.hostname, port=port)))
             if not endpoint.is_unix:
                 return Address(endpoint, parts.scheme == "https")
-    except (ValueError, InvalidArgumentError):
+    except ValueError, InvalidArgumentError:
         pass
     raise ConfigError(
         "invalid etcd address",

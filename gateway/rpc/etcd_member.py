@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The connection to one etcd member, and the login to it."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from typing import TypeVar

@@ -5,8 +5,6 @@ Members are matched by ID, because a configured URL can differ from the advertis
 URL receives requests only after the expected member has responded there.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

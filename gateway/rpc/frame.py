@@ -7,8 +7,6 @@ meta, message and attachment (brpc, baidu_rpc_protocol.cpp). On TCP without TLS,
 with checksums (csrc/rpc/checksum.c).
 """
 
-from __future__ import annotations
-
 import struct
 from dataclasses import dataclass
 

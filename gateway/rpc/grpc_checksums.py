@@ -5,8 +5,6 @@ They travel in the metadata, which CurveBS and earlier releases ignore. Each is 
 so that a damaged key does not make a message look like one of those.
 """
 
-from __future__ import annotations
-
 import logging
 import struct
 from collections.abc import Awaitable, Callable, Iterable, Mapping

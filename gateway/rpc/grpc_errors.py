@@ -5,8 +5,6 @@ The details of a status come either from the server (etcd, the MDS) or from the 
 server's text is kept. The library's text is replaced, and can only be recognized by its wording.
 """
 
-from __future__ import annotations
-
 import re
 
 import grpc

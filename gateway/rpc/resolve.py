@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Host name lookups. They block, so a daemon makes them when it starts or in a thread."""
 
-from __future__ import annotations
-
 import ipaddress
 import socket
 

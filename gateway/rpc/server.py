@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """A baidu_std server on asyncio."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

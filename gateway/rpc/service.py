@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Services as tables of methods, independent of the transport that serves them."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Container, Iterable
 from dataclasses import dataclass, field
 from functools import lru_cache

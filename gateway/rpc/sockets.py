@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """What every socket that we serve on has in common, and how many of them a process may have."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

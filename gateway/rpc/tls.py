@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """TLS 1.3 with the cluster's certificates, through Python's ssl module."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

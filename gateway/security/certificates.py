@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Creates keys, signing requests and certificates. All values are PEM."""
 
-from __future__ import annotations
-
 import hashlib
 import ipaddress
 import re
@@ -278,7 +276,7 @@ def _verifies(certificate: bytes, signature: bytes, data: bytes) -> bool:
         if not isinstance(key, ec.EllipticCurvePublicKey):
             return False
         key.verify(signature, data, ec.ECDSA(hashes.SHA256()))
-    except (InvalidSignature, UnsupportedAlgorithm):
+    except InvalidSignature, UnsupportedAlgorithm:
         return False
     return True
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Creates an identity directory and stores a certificate in it."""
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

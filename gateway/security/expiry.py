@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Decides when a certificate should have been renewed. Pure. Times are seconds since 1970."""
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@
 Every command imports this module, so it imports cryptography only to parse a certificate.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import logging

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Reads PEM as editors and other tools save it. csrc/rpc/tls_identity.c accepts the same files."""
 
-from __future__ import annotations
-
 import base64
 import binascii
 import os

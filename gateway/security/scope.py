@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Which paths a client's scope covers. Pure functions, shared by the MDS and the front ends."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Protocol
 

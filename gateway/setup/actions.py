@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Carries out the planner's steps, mostly through the operations that the commands use too."""
 
-from __future__ import annotations
-
 import contextlib
 import grp
 import os

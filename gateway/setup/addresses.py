@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """This machine's IP addresses. A floating iSCSI address is not one of them."""
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import json

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Moves the metadata of a stopped copygate.service to etcd."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from gateway import config

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate recover` alone: says what is lost, and names the command. It changes nothing."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from collections.abc import Sequence

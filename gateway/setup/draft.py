@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """A plan in the making, with the steps that several planners need. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container
 from dataclasses import replace
 from typing import Any, Concatenate

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Lets one server run each scheduled job, and hands the record of the sent mail to the others."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import logging

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Which data disks a machine may bring along with their data. Pure."""
 
-from __future__ import annotations
-
 from gateway.errors import ExistsError, InvalidArgumentError, NotFoundError
 from gateway.health.status import Chunkserver, Status
 from gateway.setup.model import Facts, Machine, Place, Remote, Request

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The settings, files and units that a machine needs for its place in the cluster. Pure."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

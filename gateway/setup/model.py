@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The values that setup stores, observes and plans with."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Mapping

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Gathers the facts for the planner. It changes nothing."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import importlib.util
@@ -124,7 +122,7 @@ def observe_despite_denial() -> Facts:
     """For an operation that revokes this machine's identity, or follows its revocation."""
     try:
         return observe(Request())
-    except (AccessError, ForeignError):
+    except AccessError, ForeignError:
         return observe(Request(), asks_cluster=False)
 
 

@@ -4,8 +4,6 @@
 A step is planned because its result is absent, so the same function starts, resumes and repeats.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from itertools import count
 

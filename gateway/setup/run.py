@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Runs the planned steps: once for the command, and continually to follow the cluster."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Actions that give a machine's running services a new address or identity."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Callable

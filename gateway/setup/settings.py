@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Changes single settings in a TOML or environment file, and keeps all other lines. Pure."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """What setup stores: its files on this machine, and the records in the MDS."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Sequence

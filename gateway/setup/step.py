@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """One step of a plan: a call that is checked by its types, and made later."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable
 from dataclasses import dataclass, field

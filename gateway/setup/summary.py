@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Says which failures a cluster survives. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """What a server can find out without a quorum: who answers, and what the others' loss costs."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor

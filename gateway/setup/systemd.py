@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The calls of systemctl."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Sequence
 

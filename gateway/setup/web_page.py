@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Says where this server's web page is, and creates the link for a first login."""
 
-from __future__ import annotations
-
 import contextlib
 from dataclasses import dataclass, field
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The rules for a third server that has no disks, and runs only etcd (decision 109). Pure."""
 
-from __future__ import annotations
-
 from gateway.errors import ConfigError, ExistsError, InvalidArgumentError
 from gateway.health.status import Status
 from gateway.setup.model import SERVERS, Cluster, Machine, Request, Server

@@ -2,8 +2,6 @@
 """The chunkservers of `copygate up --replicas N`: one process and one folder each, as children that
 are started again when they die."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The file metadata service of `copygate up`: a child process that starts when it is needed."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The metrics of `copygate up`: the MDS's page has those of all that it runs."""
 
-from __future__ import annotations
-
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING

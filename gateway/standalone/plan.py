@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The settings of a single-machine cluster, and their checks."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Iterator

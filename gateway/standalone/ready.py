@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The addresses and processes of a single-machine cluster that has started."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from dataclasses import dataclass, field

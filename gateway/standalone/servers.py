@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Starts a single-machine cluster: the MDS, the chunkservers, and the NBD and iSCSI front ends."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

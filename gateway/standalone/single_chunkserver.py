@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Starts one chunkserver as a daemon of its own."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Creates the volumes of a plan and exports them over iSCSI."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -136,7 +134,7 @@ def _create_export(session: Session, change: Change) -> None:
 
     try:
         size = put_change(session, change).detected_block_size
-    except (ConfigError, ExistsError, InvalidArgumentError):
+    except ConfigError, ExistsError, InvalidArgumentError:
         raise
     except CopygateError as error:
         log.warning("%s is not exported: %s", change.volume, error)

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The web server of `copygate up`: a child process, so that pages do not delay the MDS."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -5,8 +5,6 @@ The MDS holds the whole state of a move. Each step is derived from that state, s
 resume a move that was interrupted at any point.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import secrets

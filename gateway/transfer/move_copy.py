@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """One pass of a volume move: makes the copy equal to a snapshot of the volume, or to the volume."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Generator
 from typing import TYPE_CHECKING, NamedTuple

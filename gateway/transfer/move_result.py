@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The result of moving a volume, apart from the code that does it, which is slow to import."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

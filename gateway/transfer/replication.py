@@ -7,8 +7,6 @@ NAME.part-OFFSET: up to there it has the new state. What was written to the repl
 snapshot, by whomever, is copied again.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import re
@@ -439,7 +437,7 @@ def _was_promoted(new: Session, old: Session, path: str) -> bool:
         return False
     try:
         return state in states(old, path)
-    except (AccessError, NotFoundError):
+    except AccessError, NotFoundError:
         return False
 
 

@@ -2,8 +2,6 @@
 """A volume gets back what it had when a snapshot was taken: a client reads the snapshot where the
 volume has changed since, and writes what differs."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from typing import TYPE_CHECKING

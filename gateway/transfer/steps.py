@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Divides the ranges that a replication or a move has to copy into steps."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Lets the deletion of a parent follow that of its clones, which ends in the background."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Reports the results of a scheduled backup or replication to the MDS (decision 76)."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os

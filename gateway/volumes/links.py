@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Creates, changes and removes volumes that are linked to Ceph RBD images."""
 
-from __future__ import annotations
-
 import contextlib
 import shlex
 import time

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The requests on volumes and directories that several features make."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from functools import partial

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Asks the MDS whether a volume's state permits an operation that a client carries out."""
 
-from __future__ import annotations
-
 import contextlib
 
 from gateway import unfinished, volume_rules

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Looks up a Ceph RBD image by its name, and has the engine check it."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import json

@@ -5,8 +5,6 @@ A volume that is being restored is a clone of its backup. The MDS therefore know
 the blocks that are still missing, and any machine can resume the restore.
 """
 
-from __future__ import annotations
-
 import hashlib
 from dataclasses import dataclass
 

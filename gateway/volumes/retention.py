@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Retention rules of snapshots, replicas and backups."""
 
-from __future__ import annotations
-
 import re
 from typing import TYPE_CHECKING
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Marks a volume while its content is replaced in place, so that the MDS refuses its use."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Iterator

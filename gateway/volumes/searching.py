@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Asks the MDS for a page of volumes, and for the clients of such a page."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 from dataclasses import dataclass

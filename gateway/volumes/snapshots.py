@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The requests on snapshots that several features make."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from functools import partial

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The replicas and the space of pools."""
 
-from __future__ import annotations
-
 import contextlib
 
 from gateway.base.session import Session

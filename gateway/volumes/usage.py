@@ -2,8 +2,6 @@
 """What the data of volumes and snapshots really take: the MDS knows only which segments, of 1 GiB
 each, a volume has."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from gateway.base.timeouts import STORE_TIMEOUT

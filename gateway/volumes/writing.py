@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Becoming the writer of a volume."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from gateway.base.timeouts import STORE_TIMEOUT

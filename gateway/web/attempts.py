@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Limits the guessing of secrets without locking out those who are logged in."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import threading

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The backup target of the server's configuration. A request can name no other."""
 
-from __future__ import annotations
-
 import os
 from datetime import datetime
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Keeps a listing of the backup target, which is slow to read and may hang."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import threading

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The web server's TLS certificate, which it reads again when its files change."""
 
-from __future__ import annotations
-
 import logging
 import os
 import ssl

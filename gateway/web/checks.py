@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Checks each request's host, origin and size, and adds the security headers to each response."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from urllib.parse import urlsplit

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Runs long operations in threads. Only the server that has started a job knows it."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import threading

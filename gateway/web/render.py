@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Renders the templates. Every value is escaped, and no template turns that off."""
 
-from __future__ import annotations
-
 import functools
 import re
 import shlex

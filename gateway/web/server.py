@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Runs the web server, and tells the MDS its URL for `copygate web login`."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

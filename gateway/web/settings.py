@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The options of the web server, and their checks."""
 
-from __future__ import annotations
-
 import re
 import socket
 from dataclasses import dataclass

@@ -60,7 +60,7 @@ def _lives(pid: int) -> bool:
     """Whether there is a process that has not ended; who takes the orphans may be slow to."""
     try:
         state = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False
     return state != "Z"
 
@@ -171,7 +171,7 @@ def _taken_behind_a_free_one() -> socket.socket:
             taken = socket.socket()
             try:
                 taken.bind(("127.0.0.1", free.getsockname()[1] + 1))
-            except (OSError, OverflowError):  # in use, or 65536
+            except OSError, OverflowError:  # in use, or 65536
                 taken.close()
             else:
                 taken.listen()

@@ -191,7 +191,7 @@ class SeaweedFS:
             kept = ("etag", "last-modified", "content-range", "content-length", "content-type")
             headers = {key.lower(): value for key, value in got.getheaders() if key.lower() in kept}
             return Reply(got.status, got.read(), headers)
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return error(502, "")
         finally:
             link.close()

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Writes backups, and completes interrupted ones."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Writes a backup to a disk image, without a cluster."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import IO, TYPE_CHECKING
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Selects backups by ID, volume, cluster or age."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from gateway.errors import InvalidArgumentError, NotFoundError

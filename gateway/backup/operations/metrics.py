@@ -4,8 +4,6 @@
 The file holds times instead of ages, so that it stays correct when no run updates it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import tempfile

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Which snapshot a backup is made of, and since which one a volume's changes are read."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket
@@ -127,7 +125,7 @@ def changes(
         return None
     try:
         base = repository.backup(plan.base)
-    except (NotFoundError, StorageError):
+    except NotFoundError, StorageError:
         return None
     if base.snapshot_uuid == plan.snapshot_uuid:
         return []

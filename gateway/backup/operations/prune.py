@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Deletes old backups and the objects that no backup needs."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
@@ -135,7 +133,7 @@ def _expired(repository: Repository, backups: Sequence[Backup], policy: Policy) 
 def _is_intact(repository: Repository, backup: Backup, damaged: set[str]) -> bool:
     try:
         return damaged.isdisjoint(piece.name for piece in repository.pieces(backup.id))
-    except (NotFoundError, StorageError):
+    except NotFoundError, StorageError:
         return False
 
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Restores a backup to a new volume, which gets its name when it is complete."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import TYPE_CHECKING
 
@@ -44,7 +42,7 @@ def restore_whole(
             endpoint=restore_lazy.local_endpoint(), streams=streams, monitor=monitor,
             salvage=salvage, pool=pool, block_size=block_size,
         )  # fmt: skip
-    except (NoSpaceError, NotFoundError, StorageError):
+    except NoSpaceError, NotFoundError, StorageError:
         if is_fresh:
             with contextlib.suppress(CopygateError):
                 namespace.destroy(session, part)

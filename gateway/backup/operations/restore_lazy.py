@@ -2,8 +2,6 @@
 """A volume is used while it is being restored: this process answers reads of what is not there yet,
 and writes it where the volume still has nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

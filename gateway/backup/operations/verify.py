@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Checks that backups can be restored."""
 
-from __future__ import annotations
-
 from gateway.backup import read
 from gateway.backup.operations.find import find
 from gateway.backup.operations.results import DamagedObject, Verification

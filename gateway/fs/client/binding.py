@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Loads the binding of libfuse, which only mounts need."""
 
-from __future__ import annotations
-
 import importlib
 
 from gateway.errors import UnsupportedError

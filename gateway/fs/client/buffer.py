@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The writes to one chunk that become one slice."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 

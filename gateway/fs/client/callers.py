@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """What /proc tells about the thread that has made a request."""
 
-from __future__ import annotations
-
 import os
 import signal
 from dataclasses import dataclass
@@ -49,7 +47,7 @@ def cpu_seconds(pid: int) -> float:
     """How long the thread has run. 0 if that is not known."""
     try:
         return int(Path(f"/proc/{pid}/schedstat").read_bytes().split()[0]) / 1e9
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return 0.0
 
 
@@ -66,7 +64,7 @@ def parent_of(pid: int) -> int:
     """0 if it is not known."""
     try:
         return int(Path(f"/proc/{pid}/status").read_bytes().partition(b"\nPPid:")[2].split()[0])
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return 0
 
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """What a mount knows of an open file's committed state: its inode and the maps of its chunks."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable
 

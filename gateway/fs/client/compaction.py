@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Rewrites the fragmented or overwritten slices of a chunk as one."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """A mount's cache directory, from its event loop. A disk that fails or hangs only causes misses."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

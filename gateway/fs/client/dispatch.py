@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Runs a task for each request of the kernel, and ends those whose caller no longer waits."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

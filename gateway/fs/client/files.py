@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """A mount's open files, and the attributes that it has seen lately."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

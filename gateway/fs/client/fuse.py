@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Translates the kernel's requests on names and attributes to the operations of a Mount."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """What a mount reports with each renewal of its lease."""
 
-from __future__ import annotations
-
 import time
 
 from gateway.fs.client.storage import Storage

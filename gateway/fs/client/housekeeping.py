@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The work that the service gives to one mount: deleting objects, and compacting chunks."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

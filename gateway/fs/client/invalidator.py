@@ -8,8 +8,6 @@ It runs without site packages. Its arguments are its socket, a clone of the FUSE
 mount point and its device number.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import errno

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Has the kernel write back and drop what it has cached of files."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -2,8 +2,6 @@
 """Which listings of directories have led a process to a name that it deletes. The trash uses them
 to tell the deletion of a directory from earlier deletions in it."""
 
-from __future__ import annotations
-
 import os
 from collections import OrderedDict
 from dataclasses import dataclass

@@ -2,8 +2,6 @@
 """An open directory. A position stands for the name before it, so an entry that exists throughout
 is listed exactly once, whatever else changes."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from dataclasses import dataclass
 

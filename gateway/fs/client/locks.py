@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """A mount's side of fcntl and flock locks. The service decides, also between local processes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

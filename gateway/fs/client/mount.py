@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """A mounted file system: its parts, operations on inodes, and background work."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

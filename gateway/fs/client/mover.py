@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Copies staged slices to the objects. All writable mounts share this work."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

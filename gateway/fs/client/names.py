@@ -7,8 +7,6 @@ be recalled without the risk of a deadlock. It therefore holds only the names of
 the answer to a recall waits until they have expired.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import OrderedDict

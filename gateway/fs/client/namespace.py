@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """A mount's operations on names. They raise OSError."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

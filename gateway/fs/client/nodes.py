@@ -6,8 +6,6 @@ found it. Otherwise the kernel would have to move a directory that another mount
 returns ESTALE or ELOOP when it cannot do that at once.
 """
 
-from __future__ import annotations
-
 import itertools
 from dataclasses import dataclass
 

@@ -10,8 +10,6 @@ A notification does not. So a file that has readers grows by notification before
 size.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import stat

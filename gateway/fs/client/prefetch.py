@@ -5,8 +5,6 @@ Lookups in the order of the names, as from git, fetch the page that follows. Fre
 other order start a scan from the beginning, which advances only while they continue to miss.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 STREAK = 8

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The process of a mount, from its session to its unmounting."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import copy

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Reads one file: its committed slices, with its uncommitted writes on top."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

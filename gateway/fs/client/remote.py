@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """A mount's way to the place for its data. Like a hard NFS mount, it waits through errors."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno
@@ -62,7 +60,7 @@ class _Threaded:
         backend = self._backend
         try:
             return await self._run(work, backend)
-        except (FencedError, NotFoundError):
+        except FencedError, NotFoundError:
             async with self._reopening:
                 if self._reopen is not None and backend is self._backend:
                     self._backend = await self._run(self._reopen)

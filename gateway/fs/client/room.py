@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Writes that have found the place for data full."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

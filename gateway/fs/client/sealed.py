@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Writes to one chunk that are on their way to the store, and are not committed yet."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from gateway.fs import late, layout

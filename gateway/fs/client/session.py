@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """A mount's session: its lease, the sequence of its changes, and what it has reserved."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

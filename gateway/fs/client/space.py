@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The used and the free space of a mount, for `df` and `fallocate`."""
 
-from __future__ import annotations
-
 import math
 import time
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """A mount's use of the stage: the volume that has slices until they are objects."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """A mount's access to slices: their checksums, their addresses, and the caches."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging

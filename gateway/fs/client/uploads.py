@@ -5,8 +5,6 @@ Only a few are sent at a time, from memory. Nothing on the disk outlives the mou
 slice is committed after its upload, so the store has whatever was closed or synced.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

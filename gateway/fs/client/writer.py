@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The uncommitted writes of one file. Slices are stored concurrently and committed in order."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -5,8 +5,6 @@ A mount appends while it has the file's turn, and gives that up when the service
 does so only between system calls, of which the kernel may make several requests.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """A file system's objects in S3."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -5,8 +5,6 @@ Slices never change, so entries stay valid across mounts. An entry is a sparse f
 of a slice that have been read or written. Only the slice's checksums tell which these are.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import itertools

@@ -6,8 +6,6 @@ share is busy, and nothing is written below an empty mount point. New entries ta
 group and permissions from that directory, which is private unless an administrator shares it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import errno

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Keeps the credentials and the CA bundle of a long-running process up to date."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from dataclasses import replace

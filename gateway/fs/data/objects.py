@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Slices as objects in S3 or a directory: UUID/BUNDLE/ADDRESS, with numbers in hexadecimal."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools
@@ -281,7 +279,7 @@ class ObjectBackend:
         for is_last in (False, True):
             try:
                 return self.run(Kind.READ, reading, end - start, is_first=is_last)
-            except (DamagedError, ThrottledError):
+            except DamagedError, ThrottledError:
                 raise
             except (AccessError, StorageError, UnansweredError) as error:
                 self.run(Kind.READ, probing, is_first=True)

@@ -5,8 +5,6 @@ The service decides (service/ownership.py), from the claims that this client fin
 empty objects. Each call is one attempt. It raises FencedError if another cluster owns the objects.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno
@@ -85,7 +83,7 @@ class Ownership:
             await asyncio.wait_for(self.renew(), BRIEF_S)
         except FencedError:
             raise
-        except (CopygateError, TimeoutError):
+        except CopygateError, TimeoutError:
             return
 
     async def keep(self) -> None:

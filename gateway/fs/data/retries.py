@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Repeats requests to the place for slices: how often, how many at once, and for how long."""
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import math
@@ -153,7 +151,7 @@ class Retries:
                     return result
                 finally:
                     lane.leave()
-            except (DamagedError, TakenError):
+            except DamagedError, TakenError:
                 raise
             except CopygateError as error:
                 if isinstance(error, NoSpaceError) and kind is Kind.WRITE:

@@ -5,8 +5,6 @@ The checksums are in the metadata. So a slice that was deleted, and reads as zer
 for data.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable
 from functools import partial

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """What a bucket and a directory have in common as the place for a file system's objects."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Protocol
 

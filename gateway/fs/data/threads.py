@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Threads for calls that may never return. Unlike an executor's, they do not delay the exit."""
 
-from __future__ import annotations
-
 import asyncio
 import queue
 import threading

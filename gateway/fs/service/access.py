@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Who may use which file system. The scope of a client must cover the file system's directory."""
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import time

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Checks the options of the service's TCP port."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from gateway.errors import ConfigError, InvalidArgumentError

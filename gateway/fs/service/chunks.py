@@ -5,8 +5,6 @@ A truncation adds a *cut* to the inode, which hides the records from an index on
 before it. `sweep` removes them later. Callers save the inode.
 """
 
-from __future__ import annotations
-
 import copy
 import errno
 from collections.abc import Callable, Sequence

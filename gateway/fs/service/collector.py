@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The service's background work: ends leases, empties the trash, purges inodes, trims volumes."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Operations on the content of files: maps, commits, compaction, truncation and holes."""
 
-from __future__ import annotations
-
 import errno
 import stat
 from functools import partial

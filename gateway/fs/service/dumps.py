@@ -5,8 +5,6 @@ A dump reads the store's file in a transaction of its own, while changes continu
 file system is deleted until it ends, so all data that it names stays readable.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import sqlite3

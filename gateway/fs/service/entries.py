@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Directory entries, and what happens to an inode when it gains or loses a name."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Iterator, Sequence
 

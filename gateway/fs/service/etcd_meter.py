@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Finds out etcd's size and quota, and frees its space."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import http.client

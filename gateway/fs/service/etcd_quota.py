@@ -6,8 +6,6 @@ service adds what it has written to the last measurement, and requests wait for 
 that estimate passes a limit. Only a measurement after a compaction refuses anything.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Removes entries from the trash: when their time is over, and the oldest when space is short."""
 
-from __future__ import annotations
-
 import errno
 import heapq
 from collections.abc import Callable, Iterator, Sequence

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Gathers what the mounts report, for commands and for the MDS."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from gateway.fs.layout import CHUNK

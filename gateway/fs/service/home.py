@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The home of a metadata store: what a restart preserves, and a copy does not inherit."""
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import os

@@ -5,8 +5,6 @@ A check gives damaged files the same mark, with their path as the name. On the r
 there may be others. A deep check replaces these marks.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Iterable
 

@@ -4,8 +4,6 @@
 Leases are only in memory, so a new leader first lets those of its predecessor expire.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

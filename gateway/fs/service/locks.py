@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """fcntl and flock locks. They are records, which end with their session. Who waits is in memory."""
 
-from __future__ import annotations
-
 import errno
 import time
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ One transaction of the source decides the move: LEAVING becomes LEFT, or READY a
 only carries records. Without it, both services finish or undo the move by asking each other.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging
@@ -150,7 +148,7 @@ class Moves:
             ownership.admit(system := await self._claims.compare(name))
             if system.volume_claim.issued:
                 raise refusal(errno.ENOSPC, f"the volume of {name} is missing, or its pool is full")
-        except (OSError, CopygateError):
+        except OSError, CopygateError:
             await self._advance(response.descriptions[0].file_system, pb.Move.NONE)
             raise
         self._heard_s[name] = time.monotonic()

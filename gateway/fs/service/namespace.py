@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Operations on names and attributes. The kernel of each mount checks permissions."""
 
-from __future__ import annotations
-
 import errno
 import stat
 

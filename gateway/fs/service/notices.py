@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """What the service has to tell one mount. The mount keeps a request waiting for it."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 

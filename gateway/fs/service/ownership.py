@@ -6,8 +6,6 @@ claims among the objects. A claim consists of a number, the term and the revisio
 issued, and eight random bytes. Clients carry claims between the service and the objects.
 """
 
-from __future__ import annotations
-
 import errno
 import secrets
 from collections.abc import Iterable

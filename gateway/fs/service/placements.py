@@ -5,8 +5,6 @@ A placement reserves a name, and leads clients to its service. The stores are th
 that was restored or rebuilt gets its placements back from them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Measures the pools and directories that hold the data of file systems. The functions block."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The transactions that free space: purges, truncations, garbage and compaction."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from gateway.fs.service import chunks

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Evicts trash in the background when a pool, a directory or the metadata store runs short."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

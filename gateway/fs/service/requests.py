@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Answers requests: checks the caller's right and session, and runs the operation."""
 
-from __future__ import annotations
-
 import errno
 import stat
 from collections.abc import Callable, Iterable, Sequence

@@ -2,8 +2,6 @@
 """The inode numbers and addresses that sessions reserve. Neither is ever given out twice, so a late
 write of an ended session harms no file."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Iterable, Sequence
 

@@ -5,8 +5,6 @@ Each service records its own home in its directory. If that is missing or differ
 service shows that etcd has been in use, etcd may be a clone too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -4,8 +4,6 @@
 A mount commits any further write before it answers, so that the write itself can fail.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import copy

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The process of `copygate fs serve`: its sockets, its election, and one term after the other."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -2,8 +2,6 @@
 """The sessions of mounts. Their leases and open files are only in memory: a new leader gives each
 session a whole lease, and purges nothing until all have reported their open files."""
 
-from __future__ import annotations
-
 import errno
 import logging
 import secrets

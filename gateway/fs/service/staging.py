@@ -4,8 +4,6 @@
 `Tree.enqueue` and `Tree.dequeue` keep the queue equal to the slices that have `staged_s`.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import time

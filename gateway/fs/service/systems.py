@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The records of whole file systems: creating, describing, changing, loading and destroying."""
 
-from __future__ import annotations
-
 import errno
 import stat
 import time

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Deleted names that can still be restored. An entry has the path, and the directories in it."""
 
-from __future__ import annotations
-
 import errno
 import stat
 from collections.abc import Callable, Iterable

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """One transaction on the records of one file system. It keeps the totals up to date."""
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

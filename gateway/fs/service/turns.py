@@ -5,8 +5,6 @@ Turns are only in memory, and a new leader learns them from the mounts. A mount 
 turn finds that the file ends elsewhere when it commits, and appends its data again.
 """
 
-from __future__ import annotations
-
 import errno
 import time
 from collections.abc import Iterable

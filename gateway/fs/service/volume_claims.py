@@ -5,8 +5,6 @@ Both services leave a new claim in the volume during a move. A record with anoth
 before that move, or the volume is. This needs nothing from the MDS that a restore could take back.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

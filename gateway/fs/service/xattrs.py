@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Extended attributes."""
 
-from __future__ import annotations
-
 import errno
 
 from gateway.fs.layout import NAME_MAX

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The files of copygate-portal, which also show which of a machine's addresses are not its own."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

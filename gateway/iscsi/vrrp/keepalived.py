@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Configures and supervises Debian's keepalived. See keepalived.conf(5)."""
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import logging

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Interfaces, neighbours and addresses, through netlink. The functions raise ERRORS."""
 
-from __future__ import annotations
-
 import contextlib
 import ipaddress
 import socket

@@ -5,8 +5,6 @@ An initiator can take control of tgtd, which runs as the gateway's user. So noth
 and numbers passes from the gateway to keepalived's configuration.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from dataclasses import dataclass
 from typing import Any

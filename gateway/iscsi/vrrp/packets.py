@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The packets with which a new holder ends the hosts' connections to the previous one."""
 
-from __future__ import annotations
-
 import itertools
 import socket
 import struct

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The loop of copygate-portal: asks the gateway for its floating addresses, and acts on them."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import math

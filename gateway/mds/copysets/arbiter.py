@@ -6,8 +6,6 @@ the machines is cut, and keep a failing disk from stopping IO again and again. N
 To be used where transactions run.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 

@@ -9,8 +9,6 @@ until a report shows that it was done. Nothing else is remembered, so a restart 
 leader or of anything else changes nothing.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Chunkservers: who is there, and what they are told."""
 
-from __future__ import annotations
-
 import uuid as uuids
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from itertools import islice

@@ -6,8 +6,6 @@ added: a chunkserver that comes back to a copyset is another member of it. The M
 to be a member (changes.py); who is one, the copyset's own log says, and ``observe`` follows it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from struct import Struct
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Applies the placement rules to the requests of operators, and words the refusals."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from gateway.mds.copysets import copysets, pool, survey

@@ -5,8 +5,6 @@ Commands and schedulers decide through ``Disks.obstacle``. A replica stays in th
 copyset, shares no zone with another member, and leaves a part of its disk free.
 """
 
-from __future__ import annotations
-
 import enum
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping

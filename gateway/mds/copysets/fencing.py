@@ -4,8 +4,6 @@
 Use it in transactions only, like the table.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from gateway.mds.copysets import chunkservers, copysets

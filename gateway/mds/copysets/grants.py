@@ -4,8 +4,6 @@
 Change these rules only together with tests/sim/grant_model.c. A missing grant is None.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 from gateway.mds.store import Space, Transaction, get_record, parse, put_record

@@ -9,8 +9,6 @@ ran continues the chain rightly; it is known by its log, which has less than was
 from itself or from the leaders to which it had acknowledged more, or by the other one, which lives.
 """
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ Nothing is stored, so after a start all times and rates begin again. Only the ev
 this state. It replaces values instead of changing them, so that transactions can read them.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Which chunkservers have been heard of lately, and what they said; in memory only."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import enum

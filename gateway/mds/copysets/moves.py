@@ -6,8 +6,6 @@ what is under way or done changes nothing. What concerns a whole chunkserver goe
 of limited size: whoever asked asks again until there is no more.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple

@@ -5,8 +5,6 @@ It answers requests for a grant, promotes outdated replicas, and guards the step
 To be used where transactions run.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass

@@ -6,8 +6,6 @@ The members of a copyset are of different zones. New ones are made by permutatio
 the scatter width (with how many others it shares copysets) becomes as wide as that number allows.
 """
 
-from __future__ import annotations
-
 import random
 import sys
 from collections import Counter

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Pools: chunkservers that share copysets with each other alone. A volume is bound to one."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 

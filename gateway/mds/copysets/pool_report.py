@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The zones, capacity and replica count of each pool, from the table in memory."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Container, Iterable
 

@@ -5,8 +5,6 @@ One that listens on loopback or a unix socket looks well to an MDS, which only h
 client on another machine, and a chunkserver there, would wait for it for ever.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterable
 

@@ -9,8 +9,6 @@ it should, new ones are made where there is room (gateway/mds/schedulers).
 A copyset of which no replica is left is given up: IO to its chunks fails from then on.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 from gateway.mds.copysets import changes, copysets, grants, pool

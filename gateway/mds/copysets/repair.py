@@ -5,8 +5,6 @@ A repair is the catch-up of a replica that is late, or the rebuild of one that i
 only balances disks is none. To be used where transactions run.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from collections.abc import Set as AbstractSet

@@ -5,8 +5,6 @@ Only the pool's record changes here. The scheduler compares each copyset with th
 or removes members, so the change continues after a restart of any process.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 

@@ -4,8 +4,6 @@
 To be used where transactions run.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 from gateway.mds.copysets import changes, copysets

@@ -7,8 +7,6 @@ was committed before their batch. That is enough for questions about copysets, w
 and in which any chunk may be placed at any time.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet

@@ -6,8 +6,6 @@ others are where they say. A declaration is compared with what there is: what di
 done. To declare the same again changes nothing.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping

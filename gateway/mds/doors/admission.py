@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Who a caller is, and whether it may keep a connection. It lives as long as the server."""
 
-from __future__ import annotations
-
 import logging
 import os
 from dataclasses import dataclass
@@ -135,7 +133,7 @@ class Admission:
     def admits(self, peer: Peer) -> bool:
         try:
             self.caller(peer)
-        except (DeniedError, NotFitError):
+        except DeniedError, NotFitError:
             return False
         return True
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """How methods whose responses have a status answer: also with what is refused."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Awaitable, Callable
 from typing import Any

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The methods of ClusterService that read and change the attributes of a directory."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Sets the logical block size of a volume that gets its content from another cluster."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from gateway.mds.doors.answers import answer

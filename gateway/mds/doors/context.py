@@ -5,8 +5,6 @@ All of it begins anew when a server begins to serve. Transactions of a store tha
 its chunkservers are refused here.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import secrets

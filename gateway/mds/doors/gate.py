@@ -5,8 +5,6 @@ Those of the services that are there now answer. Without them a call is refused 
 makes clients go on to the next server.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from functools import partial

@@ -6,8 +6,6 @@ the cluster is open. After that an Acceptor has it, and relays each connection t
 private unix socket. See docs/internals/decisions/0056-mds-tls.md.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

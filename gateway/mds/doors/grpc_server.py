@@ -6,8 +6,6 @@ metadata ``copygate-detail-bin``. A refusal of ClusterService, whose messages ha
 gRPC status.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Iterable

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """MoveService: the steps by which a client moves a volume to another pool."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """CurveFSService: volumes and folders, their segments, and who has them open."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any

@@ -5,8 +5,6 @@ That happens when the volume was renamed while the client had no lease, and when
 not restore its name.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 from functools import partial

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Records that a volume is a mix of two states, from the start of a rewrite in place to its end."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from gateway import volume_rules

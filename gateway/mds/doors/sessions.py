@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The methods of CurveFSService that open, renew and close a session."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from gateway.mds.doors.call import Call

@@ -2,8 +2,6 @@
 """What clients share, and wait for: SharedStateService, ExportService, and some methods of
 CurveFSService."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Awaitable, Callable
 from typing import Any

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """How large volumes and folders are. Refused only by a store that is known to be old."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

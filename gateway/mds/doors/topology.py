@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """TopologyService: where copysets are, for those who read and write in them."""
 
-from __future__ import annotations
-
 import logging
 
 from google.protobuf.message import Message

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """WebService. Logins also work while the MDS serves no volumes, so that the page can say why."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 from typing import Any

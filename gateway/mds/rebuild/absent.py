@@ -5,8 +5,6 @@ Chunkservers and copysets may be newer than the backup. The other chunkservers r
 (MdsMark.counters), and a chunkserver with a newer identity shows itself by being refused.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable
 from dataclasses import dataclass, field

@@ -12,8 +12,6 @@ After a start nobody is answered before enough chunkservers have reported. A res
 so many that no acknowledged change can be known only to the others.
 """
 
-from __future__ import annotations
-
 import logging
 from dataclasses import dataclass, field
 

@@ -5,8 +5,6 @@ That happens if an MDS with outdated metadata serves, because only chunkservers 
 outdated report to it. Both branches then give out the same IDs, and they cannot be merged.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

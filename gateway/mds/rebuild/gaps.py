@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Names and holds the volumes of which neither the descriptions nor the chunks tell everything."""
 
-from __future__ import annotations
-
 from gateway.held import UNKNOWN
 from gateway.mds.rebuild.inventory import Knowledge
 from gateway.mds.rebuild.result import Result, some

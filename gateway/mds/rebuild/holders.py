@@ -5,8 +5,6 @@ A few chunkservers, the prompt ones, keep a call open and receive each change im
 others poll. A chunkserver that does not respond loses its place, so no reply waits for a dead one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Iterable, Mapping

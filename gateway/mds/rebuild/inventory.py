@@ -5,8 +5,6 @@ Each copyset's leader is asked, in the answer to a heartbeat, to list the copyse
 epochs; it sends them in pages. In memory only: a server that is started again begins anew.
 """
 
-from __future__ import annotations
-
 import bisect
 import itertools
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -5,8 +5,6 @@ Without that a clone that was made after the backup would have zeros where it ha
 and one that was flattened since would show its parent's data where it has zeros.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 
 from gateway.mds.rebuild.inventory import Knowledge

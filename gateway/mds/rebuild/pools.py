@@ -2,8 +2,6 @@
 """Recovers pools. Copysets carry only a pool's ID, so its name comes from the --pool option of the
 chunkservers that register during the recovery."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from statistics import multimode

@@ -12,8 +12,6 @@ does not follow, they get new places, and the volume's epoch is raised: its clie
 again.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, replace

@@ -9,8 +9,6 @@ clients could write where nobody would look are taken from them first, and the c
 once more. Whatever is interrupted is begun anew.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import defaultdict

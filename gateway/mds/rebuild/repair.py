@@ -2,8 +2,6 @@
 """Damaged records that can be made anew from the others, from their own keys, or from what the
 chunkservers say; the rest waits for an operator. So damage costs one volume at most."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Mapping
 

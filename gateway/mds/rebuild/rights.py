@@ -4,8 +4,6 @@
 A copy can only take rights away. Otherwise a chunkserver could make itself an administrator.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from gateway.mds.security import unconfirmed

@@ -7,8 +7,6 @@ zones forbid every such move. Of the replicas that could go, the one goes that l
 widest. No move may undo the balance of bytes (usage.py), which comes first.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """How evenly replicas and leaders are spread, for operators."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

@@ -5,8 +5,6 @@ The schedulers are functions of it: no clock, no store. What they decide is note
 once, so that the next decision counts it.
 """
 
-from __future__ import annotations
-
 import enum
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Mapping

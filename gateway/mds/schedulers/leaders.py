@@ -6,8 +6,6 @@ goes from one that is above its part to one that is, by more than the one copyse
 the differences shrink with every transfer, so it ends.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter, defaultdict
 from collections.abc import Collection, Mapping

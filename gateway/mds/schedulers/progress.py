@@ -5,8 +5,6 @@ Nothing of it is stored: after a start, rates and waiting times begin again. To 
 transactions run.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Hashable, Iterator
 from dataclasses import dataclass, field

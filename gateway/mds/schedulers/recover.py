@@ -7,8 +7,6 @@ replicas left come first. The new ones are spread over all chunkservers that may
 take part, and it is over soon.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
 from typing import NamedTuple

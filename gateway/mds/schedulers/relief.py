@@ -5,8 +5,6 @@ A disk may do so while another disk has room for one of its replicas. Without su
 space would only delay the moment at which the cluster is full, and be gone when it is needed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator
 
 from gateway.mds.schedulers.cluster_map import ClusterMap

@@ -4,8 +4,6 @@
 Both cases remove the unreachable voter, which loses no acknowledged write.
 """
 
-from __future__ import annotations
-
 import logging
 
 from gateway.mds.copysets import changes, chunkservers, copysets, pool, recovery

@@ -6,8 +6,6 @@ are stored, and go on after a restart. Nothing else is: a round looks at the clu
 transfers of leaders are forgotten with the process, and decided anew.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time
@@ -159,7 +157,7 @@ class Scheduler:
         the failure until the task succeeds again."""
         try:
             yield
-        except (NotFitError, NotLeaderError, NoSpaceError, StorageError):
+        except NotFitError, NotLeaderError, NoSpaceError, StorageError:
             raise
         except Exception as error:
             failure = f"{type(error).__name__}: {error}"

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """What operators told the schedulers."""
 
-from __future__ import annotations
-
 from gateway.mds.store import Space, Transaction, get_record, put_record
 from gateway.proto import store_pb2 as st
 

@@ -10,8 +10,6 @@ member that responds. Once the others are stopped, nothing more is committed, an
 log is compared with theirs as in an election.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import defaultdict
 from collections.abc import Callable, Sequence

@@ -6,8 +6,6 @@ fuller disk to an emptier one if that narrows the gap between the two. Every suc
 sum of used * used / capacity over the pool, so balancing ends.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 

@@ -4,8 +4,6 @@
 Nothing of it is stored: after a start the time of each change begins anew.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Hashable, Iterator
 
 from gateway.mds.copysets import changes, copysets, survey

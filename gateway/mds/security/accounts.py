@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The transactions that create, change and remove users, and that let them join."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import re

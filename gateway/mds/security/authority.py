@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The certificate authority and the policy for plain connections, as records of the metadata."""
 
-from __future__ import annotations
-
 import ipaddress
 import secrets
 from collections.abc import Sequence

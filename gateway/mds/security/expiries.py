@@ -5,8 +5,6 @@ A user's record describes its newest certificate, which the user may have failed
 certificate that a daemon presents in its regular calls counts too.
 """
 
-from __future__ import annotations
-
 from gateway.mds.security import authority, users
 from gateway.mds.store import Transaction
 from gateway.proto import cluster_pb2 as cl

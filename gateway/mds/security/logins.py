@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The links, browser logins and tokens of the web interface. The store has only their digests."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Iterator
 

@@ -4,8 +4,6 @@
 A password is a record among the logins, so everything that ends a user's logins ends it too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import ipaddress

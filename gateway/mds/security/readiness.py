@@ -4,8 +4,6 @@
 The findings come from the latest request of each chunkserver, session and iSCSI gateway.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 from typing import Any, NamedTuple

@@ -5,8 +5,6 @@ The handlers also work while the MDS waits for its chunkservers or has outdated 
 the chunkservers may need new identities before they can report.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial

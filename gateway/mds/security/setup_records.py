@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The records that the machines of `copygate setup` share. They change by compare-and-set."""
 
-from __future__ import annotations
-
 from gateway.mds.security.authority import invalid
 from gateway.mds.store import Space, Transaction, get_record, put_record
 from gateway.mds.store.refusal import ClusterRefusalError

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Issues the tickets that clients present to chunkservers. See docs/internals/security.md."""
 
-from __future__ import annotations
-
 import hmac
 import struct
 from collections.abc import Sequence

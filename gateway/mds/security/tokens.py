@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Join tokens. The store has only the SHA-256 of each token's secret."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Iterable, Iterator
 

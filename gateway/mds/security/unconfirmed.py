@@ -5,8 +5,6 @@ A machine may have to join again before a recovery can begin. Such a change is n
 chunkservers' descriptions, so the recovery keeps it.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 

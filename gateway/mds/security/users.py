@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The users of a cluster: their records, and an index in memory for checking each request."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass

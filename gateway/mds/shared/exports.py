@@ -8,8 +8,6 @@ be renamed, and the record follows; it cannot be deleted or given away. What els
 by the command that makes the record and again by the gateway that serves it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Iterable, Mapping

@@ -9,8 +9,6 @@ does. Writers do not wait for ever: each says afterwards whether it held its cha
 and if one did not, the snapshots go and it is tried again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging
@@ -148,7 +146,7 @@ class Groups:
         snapshots.groups.add(hold)
         try:
             yield hold
-        except (TryAgainError, RefusalError):
+        except TryAgainError, RefusalError:
             snapshots.groups.discard(hold)
             for member in members:
                 await snapshots.settle(member.file_id)

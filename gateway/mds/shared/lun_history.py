@@ -5,8 +5,6 @@ A host addresses a disk by target name and LUN, also after it has reconnected. S
 number never passes to another volume, and the history outlives the target.
 """
 
-from __future__ import annotations
-
 from gateway.mds.store import Space, Transaction, get_record, parse, put_record
 from gateway.mds.store.refusal import RefusalError
 from gateway.mds.volumes import exported, tree

@@ -21,8 +21,6 @@ restart they have to say it again, which they do as soon as they notice that the
 So a server that restarts, or takes over from another, leaves nobody out.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping

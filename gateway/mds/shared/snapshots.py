@@ -9,8 +9,6 @@ What they said is kept in memory: after a restart they say it again, as soon as 
 connection is gone.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Iterable, Mapping

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Calls that wait for something to happen, as futures of the running event loop."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 

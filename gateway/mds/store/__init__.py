@@ -8,8 +8,6 @@ only then returns its result; a function that raises changes nothing. It may be 
 What is read raises DamagedRecordError (gateway/mds/store/seal.py) if it is not what was written.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Protocol, TypeVar

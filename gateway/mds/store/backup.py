@@ -5,8 +5,6 @@ Every record of a new backup is checked by its seal. A restored one is older tha
 as soon as anything has changed since; the server notices that (gateway/mds/rebuild/age.py).
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sqlite3

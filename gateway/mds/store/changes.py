@@ -5,8 +5,6 @@ Chunkservers follow the log to keep a copy of these records (decision 74). An en
 of its commit as its key, and names the entry before it. A reader that finds a gap starts again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from gateway.mds.store import Space, Transaction, put_record, u64

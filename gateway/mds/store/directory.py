@@ -5,8 +5,6 @@ They block, and those that use etcd run their own event loop. All except back_up
 server is stopped, and raise BusyError otherwise.
 """
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 from dataclasses import dataclass

@@ -11,8 +11,6 @@ deleted, which is what frees some. So what SQLite writes is allocated before:
 - on Btrfs new files are created without copy on write, so that overwriting them needs no space.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import fcntl

@@ -5,8 +5,6 @@ A transaction that is too large for one of etcd's goes in parts. These are kept 
 made when their number is, and then carried out part by part, by this server or the next one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import sqlite3

@@ -2,8 +2,6 @@
 """The view's file: one table of an SQLite database, whose schema says in which form the records
 are. Those of earlier versions are brought to the present form when it is opened."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

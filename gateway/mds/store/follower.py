@@ -7,8 +7,6 @@ has (it was restored from a backup), all records are read anew. They replace the
 are complete, and never if they conflict with it (origin.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

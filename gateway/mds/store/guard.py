@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Protects a server's copy of the metadata from an etcd that has lost data or has other data."""
 
-from __future__ import annotations
-
 import contextlib
 import shlex
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ Every batch of transactions that changes something gives the store a mark: a rev
 last, and a random number.
 """
 
-from __future__ import annotations
-
 import contextlib
 import secrets
 from collections.abc import Collection

@@ -6,8 +6,6 @@ of them wrote goes to the journal before the view has it for good and before any
 So a journal on other machines is all that another server needs to have the same view.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Mapping
 from dataclasses import dataclass, field

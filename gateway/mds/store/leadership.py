@@ -5,8 +5,6 @@ Whatever it writes holds only while that key is the one that it has made. So a s
 paused, or cut off, and that another has followed, changes nothing any more.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 import time
@@ -151,7 +149,7 @@ class Leadership:
         asked_s = now_s()
         try:
             ttl_s = await self.client.try_renew(self._lease, self.ttl_s / 4)
-        except (UnavailableError, StorageError, AccessError):
+        except UnavailableError, StorageError, AccessError:
             return False
         if ttl_s <= 0:
             self._until_s = 0

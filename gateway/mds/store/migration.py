@@ -5,8 +5,6 @@ Either way all records are read back and compared before the new place counts. W
 is begun anew: a place that is not complete says so, and no server starts on it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

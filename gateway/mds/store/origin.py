@@ -5,8 +5,6 @@ A server compares its copy with etcd before it replaces the copy, and `mds backu
 backup with the older ones before it removes any. All of the facts are records of Space.CLUSTER.
 """
 
-from __future__ import annotations
-
 import enum
 import sqlite3
 from collections.abc import Mapping

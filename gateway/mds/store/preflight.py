@@ -2,8 +2,6 @@
 """Checks a server's settings against etcd, so that a standby fails at its start and not when it has
 to take over."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import sqlite3

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """How the metadata server says no: CurveBS's status code, and a sentence for people."""
 
-from __future__ import annotations
-
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.rpc import frame
 from gateway.rpc.service import RpcError

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Decides whether a new metadata backup is good enough to replace older ones."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import fcntl

@@ -6,8 +6,6 @@ record. The seal is a field of protobuf that no message has: a sealed record can
 Which database has the records does not matter.
 """
 
-from __future__ import annotations
-
 import logging
 import zlib
 from collections.abc import Iterator

@@ -8,8 +8,6 @@ savepoint), which goes to the journal (gateway/mds/store/journal.py). On one mac
 file itself, as SQLite's WAL with synchronous=FULL syncs once a commit.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

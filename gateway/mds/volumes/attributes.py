@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The attributes of a directory: keys and values that programs keep beside their volumes."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 

@@ -6,8 +6,6 @@ that of its volume, and keeps it when the volume's changes. The gateways read th
 export record, which always agrees with the volume.
 """
 
-from __future__ import annotations
-
 import contextlib
 
 from gateway.mds.store import Space, Transaction, get_record, put_record, u64

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Volumes that begin as what a snapshot shows. Nothing is copied: see parents.py."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 from gateway.mds.store import Transaction, next_ids

@@ -6,8 +6,6 @@ Who opens a volume and may write later gets a number above the epoch and above a
 With its first write it becomes the epoch, unless somebody writes who opened the volume later. See
 docs/internals/decisions/0022-first-write.md."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from gateway.mds.copysets import copysets

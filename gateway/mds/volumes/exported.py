@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The exports of a volume. Their records follow its name and its block size."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from gateway.mds.store import Space, Transaction, add_u64, get_record, parse, put_record, u64

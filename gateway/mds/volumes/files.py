@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Operations on volumes and folders. Each is a step of a transaction; refusals are raised."""
 
-from __future__ import annotations
-
 import os
 from collections import Counter
 from dataclasses import dataclass

@@ -4,8 +4,6 @@
 They apply on request, and after a move, which has required the export to be removed.
 """
 
-from __future__ import annotations
-
 from gateway.mds.store import Space, Transaction, get_record, parse, put_record, u64
 from gateway.mds.volumes import exported, tree
 from gateway.mds.volumes.rules import SNAPSHOT_MARK, Caller

@@ -4,8 +4,6 @@
 Reports are kept in memory and expire, because only an open volume can report the end of a shortage.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from gateway.proto import nameserver2_pb2 as ns

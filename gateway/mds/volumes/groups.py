@@ -7,8 +7,6 @@ pending until each of the writers has said that it did so until it knew the volu
 one did not, or nobody is left who asks them, all of them go.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 

@@ -8,8 +8,6 @@ new ones are made: a write waits once at most. All of this is memory: a new run 
 before may have promised.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Refuses changes to a volume that a client has open, or may have."""
 
-from __future__ import annotations
-
 from gateway.mds.store import Transaction
 from gateway.mds.store.refusal import RefusalError
 from gateway.mds.volumes import leases

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The results of each volume's scheduled backups and replications (decision 76)."""
 
-from __future__ import annotations
-
 from gateway.health.condition import BACKUP, REPLICA
 from gateway.mds.store import Space, Transaction, parse, put_record, u64
 from gateway.mds.store.refusal import RefusalError

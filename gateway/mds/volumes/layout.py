@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Which chunks a segment has and in which copysets they are, in few bytes. Pure."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from gateway.mds.volumes.rules import CHUNKS_PER_SEGMENT

@@ -12,8 +12,6 @@ every session has a whole lease (docs/internals/decisions/0021-leases.md). So re
 in memory alone. Stored is who opened a volume, who closed it, and whose lease ran out.
 """
 
-from __future__ import annotations
-
 import re
 import secrets
 from collections.abc import Mapping

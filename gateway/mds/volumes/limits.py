@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """IO limits. A volume's record has its own limits, and its pool's record has the defaults."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from gateway import limits

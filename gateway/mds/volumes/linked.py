@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The index of the volumes that are linked to Ceph RBD images, and their recorded writers."""
 
-from __future__ import annotations
-
 from gateway.mds.store import Space, Transaction, get_u64, u64
 from gateway.mds.store.refusal import RefusalError
 from gateway.mds.volumes import tree

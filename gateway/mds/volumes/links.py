@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Creates and updates volumes whose data is in a Ceph RBD image (decision 68)."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 

@@ -7,8 +7,6 @@ last changes, and one transaction gives the copy the volume's name and identity.
 is refused if a client that may write has opened the volume since it was fenced.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

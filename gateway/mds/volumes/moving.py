@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """What a move to another pool (moves.py) means for the other operations on a volume."""
 
-from __future__ import annotations
-
 from gateway.mds.store import Transaction, parse
 from gateway.mds.volumes import leases, tree, unfinished
 from gateway.proto import moves_pb2 as mv

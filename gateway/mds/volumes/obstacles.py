@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Finds what has to be removed, and in which order, before a damaged volume can be deleted."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Collection, Iterator
 

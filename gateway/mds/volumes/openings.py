@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Applies the table of rules to the requests that begin or continue a client's use of a volume."""
 
-from __future__ import annotations
-
 from gateway import volume_rules
 from gateway.mds.store import Transaction
 from gateway.mds.store.refusal import RefusalError

@@ -14,8 +14,6 @@ Nor does it as long as it has snapshots from before. What these inherit are hole
 another hole there would not count as a change since.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from gateway.errors import StorageError

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Counts the volumes of each pool and adds up their sizes."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass, field
 

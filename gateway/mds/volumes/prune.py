@@ -10,8 +10,6 @@ A chunkserver that has done some then sweeps: it asks for the rest of its share 
 waits neither for heartbeats nor for the other chunkservers.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from collections.abc import Set as AbstractSet

@@ -9,8 +9,6 @@ is done at once.
 A chunkserver that has deleted some then sweeps: it asks for the rest of its share page by page.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator
 from collections.abc import Set as AbstractSet

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Deleting, recovering and purging volumes."""
 
-from __future__ import annotations
-
 import contextlib
 
 from gateway.mds.store import Space, Transaction, add_u64, get_record, get_u64, parse, u64

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Lists the volumes that are being restored from a backup."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 

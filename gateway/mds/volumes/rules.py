@@ -5,8 +5,6 @@ CurveBS itself asks for lengths in whole GiB from 10 GiB on and restricts names 
 takes any length in bytes from 4096 on and only names that every front end can carry.
 """
 
-from __future__ import annotations
-
 import hmac
 import re
 from dataclasses import dataclass

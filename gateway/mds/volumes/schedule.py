@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Snapshots that are taken of a volume every now and then, and deleted when they are old."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Iterable, Sequence

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Searches and sorts the volumes of all directories, with an index that the first search builds."""
 
-from __future__ import annotations
-
 import bisect
 import functools
 from collections.abc import Callable, Mapping

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Pages of a volume's segment map, which a client loads so that it can do IO without the MDS."""
 
-from __future__ import annotations
-
 from gateway.mds.store import Space, Transaction, parse, u32, u64
 from gateway.mds.volumes import epochs, layout, parents, rules, segments, sources, states, tree
 from gateway.mds.volumes.rules import Caller

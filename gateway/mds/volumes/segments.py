@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Segments: 1 GiB of a volume each, allocated when first written as chunks spread over copysets."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 
 from gateway.errors import StorageError

@@ -9,8 +9,6 @@ Deleting one raises the volume's number, too: then its writers know that nothing
 it any more, and the chunks forget it (prune.py).
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections import defaultdict

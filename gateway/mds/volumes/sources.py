@@ -5,8 +5,6 @@ Clients find what the volume lacks as they find it in a snapshot. Its segments a
 has no chunkservers, in one copyset, whose only member is the process that restores the volume.
 """
 
-from __future__ import annotations
-
 from gateway.mds.store import Space, Transaction, get_record, put_record, u64
 from gateway.mds.store.refusal import RefusalError
 from gateway.proto import nameserver2_pb2 as ns

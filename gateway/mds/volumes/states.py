@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Finds the states of a volume, and applies the table of gateway/volume_rules.py to them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 
 from gateway import unfinished, volume_rules

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Decides whether a session may become a volume's writer, and makes it so (decision 22)."""
 
-from __future__ import annotations
-
 from gateway.mds.store import Transaction
 from gateway.mds.store.refusal import RefusalError
 from gateway.mds.volumes import epochs, leases

@@ -6,8 +6,6 @@ Pausing the writers prevents it (groups.py). But a client that has lost only the
 paused, and the MDS cannot tell it from a dead one.
 """
 
-from __future__ import annotations
-
 from gateway.mds.store import Space, Transaction, put_record, u64
 from gateway.mds.volumes import tree
 from gateway.proto import nameserver2_pb2 as ns

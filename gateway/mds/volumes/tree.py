@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The namespace as records in the store: folders, volumes, and who may use them."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass

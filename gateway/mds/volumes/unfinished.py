@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Marks a volume that an import, restore, move or transfer fills, and recognizes that operation."""
 
-from __future__ import annotations
-
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.unfinished import PART, REPLICATION, is_reserved, operation_of
 

@@ -2,8 +2,6 @@
 """Tracks in memory which volumes are unfinished, are being rewritten or have a late or failed job,
 so that a status does not read every volume."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The facts and actions for replacing or removing a disk."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Sequence
 from dataclasses import dataclass, replace

@@ -4,8 +4,6 @@
 They store no progress: the cluster's chunkservers and the mounted disk show what is left to do.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Container, Iterable, Iterator, Sequence
 from dataclasses import replace

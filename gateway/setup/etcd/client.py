@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The members and certificates of the etcd that setup runs."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -55,7 +53,7 @@ def is_due(pem: str | None, position: int, now: datetime, sources: Sequence[str]
         start, _ = certificates.validity((pem or "").encode())
         extensions = x509.load_pem_x509_certificate((pem or "").encode()).extensions
         names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    except (ValueError, x509.ExtensionNotFound):
+    except ValueError, x509.ExtensionNotFound:
         return True
     if not set(sources) <= set(map(str, names.get_values_for_type(x509.IPAddress))):
         return True

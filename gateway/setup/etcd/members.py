@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Changes to the members of a running etcd. As in `etcd`, a refused call can be repeated."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from gateway.errors import NotFoundError, UnavailableError

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Plans `recover etcd`: this server joins etcd again, or restarts it if the quorum is lost."""
 
-from __future__ import annotations
-
 from gateway.errors import BusyError, ConfigError
 from gateway.setup import plan as ordinary
 from gateway.setup import survey, witness

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Gives a server its member of etcd back, or makes that member the only one."""
 
-from __future__ import annotations
-
 import contextlib
 import secrets
 import shutil

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The major and minor versions of etcd, on this machine and on the servers."""
 
-from __future__ import annotations
-
 import contextlib
 import re
 import subprocess

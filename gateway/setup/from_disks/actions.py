@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The steps that give a rebuilt cluster its metadata."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 import tempfile

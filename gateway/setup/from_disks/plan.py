@@ -5,8 +5,6 @@ The machines of a rebuild are set up by the ordinary planner, which starts only 
 servers and chunkservers while `Cluster.rebuilding` is set.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from gateway.errors import InvalidArgumentError

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The steps of `recover last-server` that concern the chunkservers."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Collection

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The steps of `recover old-servers` that separate these servers from the survivor."""
 
-from __future__ import annotations
-
 from gateway.base.session import Session
 from gateway.errors import UnavailableError
 from gateway.mds.store import backup

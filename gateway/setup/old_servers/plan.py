@@ -4,8 +4,6 @@
 Its identity is revoked, so it cannot ask an MDS. Its certificate for etcd still works.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Plans `machine remove`, after the steps that this machine itself lacks. Pure."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from gateway.errors import BusyError, InvalidArgumentError

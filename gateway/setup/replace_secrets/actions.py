@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The actions that replace the authorities."""
 
-from __future__ import annotations
-
 import contextlib
 from dataclasses import replace
 

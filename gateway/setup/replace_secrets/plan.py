@@ -6,8 +6,6 @@ One server therefore becomes etcd's only member, and the other machines return w
 The functions `plan_*` are pure.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 from dataclasses import replace

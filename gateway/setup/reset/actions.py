@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The facts and actions that undo a setup or a refused join."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 from collections.abc import Sequence

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Plans `machine reset`, which undoes a cluster or a join that holds no data."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from gateway.errors import BusyError, UnavailableError

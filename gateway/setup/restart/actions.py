@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Finds the outdated units, and restarts one of them without harm to the clients."""
 
-from __future__ import annotations
-
 import contextlib
 import time
 from collections.abc import Mapping

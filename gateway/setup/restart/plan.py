@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Plans `machine restart`, which makes this machine run the installed version."""
 
-from __future__ import annotations
-
 from fnmatch import fnmatch
 
 from gateway.errors import ConfigError

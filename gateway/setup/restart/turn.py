@@ -5,8 +5,6 @@ The turn is an attribute of a directory that exists only meanwhile. Every machin
 while the MDS still runs an earlier release.
 """
 
-from __future__ import annotations
-
 import contextlib
 
 from gateway.base.session import Session

@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The facts and actions that only a change of address needs."""
 
-from __future__ import annotations
-
 import contextlib
 from dataclasses import dataclass
 

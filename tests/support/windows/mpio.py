@@ -204,7 +204,7 @@ class Multipath:
         )
         try:
             answer = await self._send_own(path, command, attempts)
-        except (PathLostError, ResetError):
+        except PathLostError, ResetError:
             return False
         if answer.status != scsi.GOOD:
             return False
@@ -343,7 +343,7 @@ class Multipath:
             answer = await path.session.execute(command)
             while repeats and _is_transient(answer) and time.monotonic() < deadline:
                 answer = await path.session.execute(command)
-        except (PathLostError, ResetError):
+        except PathLostError, ResetError:
             return None
         log.info("%s: reservation command %s: %s", path.session.name, command.cdb[:2].hex(), answer)
         return answer
