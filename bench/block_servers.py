@@ -30,7 +30,7 @@ class Server:
     client: Callable[[Job], Result]
     folder: Path
     size: int
-    cluster: "Up | None" = None  # a peer has none
+    cluster: Up | None = None  # a peer has none
     align: str | None = None  # of random requests
     pids: Collection[int] = ()  # of the servers, if paired turns use it
 
@@ -85,7 +85,7 @@ class Up(contextlib.ExitStack):
         self._daemon = Daemon("up", words, log, lambda: says(log, "is ready"), env=self._env)
         self._pids: list[int] = []
 
-    def __enter__(self) -> "Up":
+    def __enter__(self) -> Up:
         with contextlib.ExitStack() as starting:
             starting.callback(self._delete)
             self._pids = processes_of(self._daemon.start().pid)

@@ -59,7 +59,7 @@ class TunedCeph(Ceph):
         options = ("bs=1M", f"count={self._osd_mib}", "oflag=direct", "conv=fsync")
         run("dd", "if=/dev/zero", f"of={path}/block", *options, timeout=600)
 
-    def start(self) -> "TunedCeph":
+    def start(self) -> TunedCeph:
         """Creates the cluster."""
         super().start()
         for flag in ("noscrub", "nodeep-scrub"):

@@ -124,7 +124,7 @@ class Target:
         self._lun = lun
         self._parameters = _TUNED if tuned else {}
 
-    def start(self) -> "Target":
+    def start(self) -> Target:
         """Starts tgtd and makes the target."""
         self._daemon.start()
         try:
@@ -168,7 +168,7 @@ class IscsiLoads:
         self._stack = Stack(folder / "iscsi-store")
         self._targets: dict[str, list[Target]] = {}
 
-    def __enter__(self) -> "IscsiLoads":
+    def __enter__(self) -> IscsiLoads:
         self._stack.start()
         try:
             self._start()

@@ -57,7 +57,7 @@ class Loads:
         self._uris: dict[str, str] = {}
         self._pids: dict[str, dict[str, int]] = {}
 
-    def __enter__(self) -> "Loads":
+    def __enter__(self) -> Loads:
         self._stack.start()
         chunkserver = {"chunkserver": self._stack.chunkserver.pid, "mds": self._stack.mds.pid}
         for name, plugin in ((OURS_C, "c"), (OURS_PYTHON, "python")):

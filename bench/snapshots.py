@@ -60,7 +60,7 @@ class SnapshotLoads:
         self._open = contextlib.ExitStack()
         self._target = self._open.enter_context(_fast_folder())
 
-    def __enter__(self) -> "SnapshotLoads":
+    def __enter__(self) -> SnapshotLoads:
         self._stack.start()
         app = App(self._stack.mds_address, f"127.0.0.1:{self._stack.grpc_port}")
         self._cluster = self._open.enter_context(Connection(app))

@@ -36,7 +36,7 @@ class Counters:
     device_read_bytes: int
 
     @classmethod
-    def now(cls, folder: Path) -> "Counters":
+    def now(cls, folder: Path) -> Counters:
         """Of the machine and the disk that `folder` is on."""
         switches = next(
             int(line.split()[1])

@@ -8,9 +8,7 @@ from collections import namedtuple
 from collections.abc import Callable, Iterable, Mapping
 from inspect import Parameter, Signature
 from operator import attrgetter
-from typing import Any, ClassVar, Self, TypeVar, cast
-
-_Class = TypeVar("_Class", bound=type)
+from typing import Any, ClassVar, Self, cast
 
 
 class _FixedLength(tuple[Any, ...]):
@@ -97,9 +95,9 @@ def _signature(fields: tuple[str, ...], attributes: Mapping[str, object]) -> Sig
     return Signature(required + optional)
 
 
-def fixed_length(
+def fixed_length[Class: type](
     *, attributes: Mapping[str, object], aliases: Mapping[str, str] | None = None
-) -> Callable[[_Class], _Class]:
+) -> Callable[[Class], Class]:
     """Decorates a NamedTuple so that the fields in ``attributes`` are not items of the tuple.
 
     ``attributes`` gives their defaults. They are absent from `len`, unpacking, indexing and

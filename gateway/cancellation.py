@@ -14,12 +14,8 @@ import time
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
-from typing import ParamSpec, TypeVar
 
 from gateway.errors import DeadlineError, OperationCancelledError
-
-_P = ParamSpec("_P")
-_T = TypeVar("_T")
 
 POLL_S = 0.05
 GRACE_S = 0.75
@@ -68,23 +64,23 @@ def scope(cancel: threading.Event | None = None) -> Iterator[None]:
         _current.reset(token)
 
 
-def operation(function: Callable[_P, _T]) -> Callable[_P, _T]:
+def operation[**P, T](function: Callable[P, T]) -> Callable[P, T]:
     """Runs a function in the scope of its keyword argument `cancel`, if it has one."""
 
     @functools.wraps(function)
-    def run(*args: _P.args, **kwargs: _P.kwargs) -> _T:
+    def run(*args: P.args, **kwargs: P.kwargs) -> T:
         with scope(kwargs.get("cancel")):  # type: ignore[arg-type]
             return function(*args, **kwargs)
 
     return run
 
 
-def worker(function: Callable[_P, _T], stop: threading.Event) -> Callable[_P, _T]:
+def worker[**P, T](function: Callable[P, T], stop: threading.Event) -> Callable[P, T]:
     """The function for other threads, which are cancelled with this thread, or by `stop`."""
     outer = _current.get() or _Scope()
     inner = _Scope((*outer.events, stop), None, outer.abandoned)
 
-    def run(*args: _P.args, **kwargs: _P.kwargs) -> _T:
+    def run(*args: P.args, **kwargs: P.kwargs) -> T:
         token = _current.set(inner)
         try:
             check()

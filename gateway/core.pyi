@@ -1,11 +1,9 @@
 # SPDX-License-Identifier: BSD-3-Clause
-from collections.abc import Iterator, Mapping
+from collections.abc import Buffer, Iterator, Mapping
 from os import PathLike
 from types import TracebackType
 from typing import NamedTuple, Self
 from uuid import UUID
-
-from typing_extensions import Buffer
 
 class _ExtentItems(NamedTuple):
     offset: int

@@ -7,7 +7,6 @@ with a metadata server that has no table. See docs/internals/decisions/0073-volu
 
 from collections.abc import Iterator, Mapping
 from enum import Enum
-from typing import TypeAlias
 
 from gateway import held, unfinished
 from gateway.proto import nameserver2_pb2 as ns
@@ -72,7 +71,7 @@ class Operation(Enum):
     FILE_SYSTEM = "Hold a shared file system"
 
 
-Status: TypeAlias = "ns.StatusCode.ValueType"
+type Status = ns.StatusCode.ValueType
 YES, BUSY, NO, OLD = ns.kOK, ns.kFileOccupied, ns.kNotSupported, ns.kClientVersionNotMatch
 WAIT, KEPT, USED = ns.kFileUnderSnapShot, ns.kSnapshotFileProtected, ns.kDeleteFileBeingCloned
 Op = Operation

@@ -6,7 +6,6 @@ import time
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
-from typing import TypeAlias
 
 from gateway import cancellation
 from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
@@ -31,7 +30,7 @@ TRANSFER_TIMEOUT_S = 10.0
 NOTICE_S = 5.0
 """While a change stays in one stage, its progress is reported this often."""
 
-CopysetId: TypeAlias = str | tuple[int, int]
+type CopysetId = str | tuple[int, int]
 """Text such as "1-4", or the pool and the number."""
 
 _REASONS = ("asked for", "lost", "too few or too many", "retiring", "balance", "misplaced")

@@ -9,7 +9,7 @@ import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, TypeAlias
+from typing import IO, TYPE_CHECKING
 
 from gateway import cancellation
 from gateway.backup.operations.results import LostRange
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from gateway import core
     from gateway.records import Volume
 
-ImageFile: TypeAlias = str | os.PathLike[str] | IO[bytes]
+type ImageFile = str | os.PathLike[str] | IO[bytes]
 
 _PART_NAME_MAX = 180
 """Leaves room for the suffix of a temporary volume in a name of 200 characters."""

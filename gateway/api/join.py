@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from google.protobuf.message import Message
 
@@ -42,8 +42,6 @@ from gateway.volumes.names import listed
 if TYPE_CHECKING:
     from gateway.client.security import SecurityClient
 
-M = TypeVar("M", bound=Message)
-T = TypeVar("T")
 
 TOKEN_LIFETIME_S = 3600
 _UINT32_MAX = (1 << 32) - 1
@@ -120,7 +118,7 @@ def as_uint32(value: int) -> int:
     return max(0, min(value, _UINT32_MAX))
 
 
-def call(session: Session, method: str, request: Message, kind: type[M]) -> M:
+def call[M: Message](session: Session, method: str, request: Message, kind: type[M]) -> M:
     """Calls the MDS's SecurityService with the session's identity."""
     from gateway.base import renewal  # noqa: PLC0415 - imports gRPC
 
@@ -137,7 +135,7 @@ def call(session: Session, method: str, request: Message, kind: type[M]) -> M:
     return _with_client(address, caller, lambda client: client.call(method, request, kind))
 
 
-def _with_client(
+def _with_client[T](
     address: str, caller: Identity | None, work: Callable[[SecurityClient], Awaitable[T]]
 ) -> T:
     from gateway.client.security import SecurityClient  # noqa: PLC0415 - imports gRPC

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from gateway.errors import NoSpaceError
 
 if TYPE_CHECKING:
-    from typing_extensions import Buffer
+    from collections.abc import Buffer
 
     from gateway.core import Volume
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime
 from itertools import islice
 from threading import Event
-from typing import Literal, TypeGuard, TypeVar
+from typing import Literal, TypeGuard
 
 from gateway import cancellation
 from gateway.api import copysets, jobs
@@ -145,9 +145,6 @@ class Location:
     chunk_offset: int
     pool: str | None
     copyset: copysets.Copyset | None
-
-
-_Entry = TypeVar("_Entry", VolumeInfo, VolumeInfo | DirectoryInfo)
 
 
 class Volumes:
@@ -287,7 +284,9 @@ class Volumes:
         found, total = searching.find(self._session, text, sort, offset, limit, directories=True)
         return [_directory_info(one, one.name) for one in found], total
 
-    def _with_conditions(self, entries: builtins.list[_Entry]) -> builtins.list[_Entry]:
+    def _with_conditions[Entry: (VolumeInfo, VolumeInfo | DirectoryInfo)](
+        self, entries: builtins.list[Entry]
+    ) -> builtins.list[Entry]:
         live = [e.path for e in entries if _is_live(e)]
         found = conditions(self._session, live)
         return [replace(e, condition=found.get(e.path)) if _is_live(e) else e for e in entries]

@@ -14,7 +14,6 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
 
 from gateway.attach import launch, supervisor
 from gateway.attach.device import Device, Way, devices, find
@@ -31,7 +30,6 @@ from gateway.nbd.tls import Tls
 
 log = logging.getLogger("gateway.attach")
 
-_T = TypeVar("_T")
 
 LINK_TIMEOUT_S = 10.0
 UDEV_SOCKET = Path("/run/udev/control")
@@ -116,7 +114,7 @@ def attach(
     return describe(_outside_event_loop(lambda: _attach_by_nbd(session, request, monitor)))
 
 
-def _outside_event_loop(work: Callable[[], _T]) -> _T:
+def _outside_event_loop[T](work: Callable[[], T]) -> T:
     """pyroute2 runs its own event loop, which fails in a thread that already runs one."""
     try:
         asyncio.get_running_loop()

@@ -8,7 +8,6 @@ from collections.abc import Callable
 from concurrent.futures import Future, wait
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
 
 from gateway.attach.device import Device, find, give_name, whole_blocks
 from gateway.attach.notes import Seen, folder_of, note_trouble
@@ -21,8 +20,6 @@ log = logging.getLogger("gateway.attach")
 
 CLOSE_TIMEOUT_S = 3.0
 """For the metadata server to hear that the volume is closed."""
-
-_Result = TypeVar("_Result")
 
 
 @dataclass(frozen=True)
@@ -81,7 +78,7 @@ def open_new(served: Served, folder: Path) -> Server:
     return server
 
 
-def _patiently(work: Callable[[], _Result]) -> _Result:
+def _patiently[Result](work: Callable[[], Result]) -> Result:
     """Tries until it works: at boot the store may come later, and a device that has no server
     waits."""
     trouble = Trouble()
@@ -112,9 +109,9 @@ def _take(driver: Driver, served: Served) -> tuple[Server, int, Callable[[int], 
     return server, index, driver.start
 
 
-def _begin(work: Callable[[], _Result]) -> Future[_Result]:
+def _begin[Result](work: Callable[[], Result]) -> Future[Result]:
     """On a thread for which the end of the process does not wait."""
-    future: Future[_Result] = Future()
+    future: Future[Result] = Future()
 
     def run() -> None:
         try:

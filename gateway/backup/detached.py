@@ -6,19 +6,16 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, wait
 from itertools import islice
-from typing import TypeVar
 
 from gateway import cancellation
 from gateway.backup.store import Found, Store
 
-_T = TypeVar("_T")
-
 _BATCH = 1000
 
 
-def detached(function: Callable[[], _T]) -> _T:
+def detached[T](function: Callable[[], T]) -> T:
     """Calls the function in another thread, where it continues if the caller stops waiting."""
-    future: Future[_T] = Future()
+    future: Future[T] = Future()
 
     def run() -> None:
         try:

@@ -11,7 +11,6 @@ import socket
 from collections.abc import Container, Iterable, Iterator, Sequence
 from dataclasses import asdict, dataclass, replace
 from datetime import UTC, datetime, timedelta
-from typing import TypeVar
 
 from gateway.backup import history, layout
 from gateway.backup.about import ABOUT, FORMAT, open_target
@@ -35,8 +34,6 @@ OBJECT_MAX = 1 << 32
 """Bytes of an unpacked object. The map of a backup takes about 35 MB for each TiB of data."""
 _RELEASED = 0
 """The process ID in the plan of a backup whose writer has stopped."""
-
-_Record = TypeVar("_Record", bound="Plan")
 
 
 class SupersededError(BusyError, StorageError):
@@ -148,10 +145,10 @@ class Repository:
         """The names in "backups", "deleted" or "unfinished"."""
         return set(self._by_id(folder))
 
-    def _record(self, name: str, kind: type[_Record]) -> _Record:
+    def _record[Record: Plan](self, name: str, kind: type[Record]) -> Record:
         return self._parsed(name, self.target.get(name), kind)
 
-    def _parsed(self, name: str, sealed: bytes, kind: type[_Record]) -> _Record:
+    def _parsed[Record: Plan](self, name: str, sealed: bytes, kind: type[Record]) -> Record:
         with _sensible(name):
             return kind(**json.loads(self.seal.open(name, sealed)))
 

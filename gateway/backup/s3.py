@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import obstore
 from obstore.exceptions import BaseError
@@ -39,10 +39,8 @@ _RIVALS = 16
 _DIRECTORIES = ("pieces", "unfinished")
 """These contain only directories."""
 
-_Result = TypeVar("_Result")
 
-
-def _repeated(request: Callable[[], _Result]) -> _Result:
+def _repeated[Result](request: Callable[[], Result]) -> Result:
     """Retries the transient errors that the library does not."""
     deadline, pauses = time.monotonic() + PATIENCE.total_seconds(), Backoff(0.1, 10, spread=0.5)
     while True:
@@ -234,7 +232,7 @@ class Bucket:
                 with contextlib.suppress(NotFoundError), self._explained("delete", name):
                     obstore.delete(self._patient, name)
 
-    def _first(self, request: Callable[[ObjectStore], _Result]) -> _Result:
+    def _first[Result](self, request: Callable[[ObjectStore], Result]) -> Result:
         """Retries for a short time. The library would also retry a rejected certificate."""
         deadline = time.monotonic() + FIRST_PATIENCE.total_seconds()
         while True:

@@ -2,12 +2,10 @@
 """Rebuilds a result from what ``--json`` prints, for functions that accept dictionaries."""
 
 from collections.abc import Mapping
-from typing import Any, TypeVar, get_args, get_origin, get_type_hints
-
-_T = TypeVar("_T")
+from typing import Any, get_args, get_origin, get_type_hints
 
 
-def from_json(kind: type[_T], data: Mapping[str, Any]) -> _T:
+def from_json[T](kind: type[T], data: Mapping[str, Any]) -> T:
     """Returns the dataclass `kind`, whose field names must equal its keys. Ignores other keys."""
     hints = get_type_hints(kind)
     return kind(**{name: _value(hints[name], data[name]) for name in hints if name in data})

@@ -10,17 +10,15 @@ import threading
 import time
 from collections.abc import Coroutine
 from concurrent.futures import Future
-from typing import Any, TypeVar
+from typing import Any
 
 from gateway import cancellation, forking
-
-_T = TypeVar("_T")
 
 _lock = threading.Lock()
 _loops: list[asyncio.AbstractEventLoop] = []
 
 
-def _submit(call: Coroutine[Any, Any, _T]) -> Future[_T]:
+def _submit[T](call: Coroutine[Any, Any, T]) -> Future[T]:
     try:
         forking.check_grpc()
         with _lock:
@@ -34,7 +32,7 @@ def _submit(call: Coroutine[Any, Any, _T]) -> Future[_T]:
     return asyncio.run_coroutine_threadsafe(call, _loops[0])
 
 
-def wait(call: Coroutine[Any, Any, _T], loop: asyncio.AbstractEventLoop | None = None) -> _T:
+def wait[T](call: Coroutine[Any, Any, T], loop: asyncio.AbstractEventLoop | None = None) -> T:
     """Returns the coroutine's result. Cancels it if the caller is interrupted or cancelled."""
     began = time.monotonic()
     future = asyncio.run_coroutine_threadsafe(call, loop) if loop else _submit(call)
@@ -51,6 +49,6 @@ def wait(call: Coroutine[Any, Any, _T], loop: asyncio.AbstractEventLoop | None =
         future.cancel()
 
 
-async def shared(call: Coroutine[Any, Any, _T]) -> _T:
+async def shared[T](call: Coroutine[Any, Any, T]) -> T:
     """As `wait`, for a caller in another event loop."""
     return await asyncio.wrap_future(_submit(call))

@@ -6,12 +6,9 @@ import threading
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TypeAlias, TypeVar
 
 from gateway import cancellation
 from gateway.errors import OperationCancelledError, UnavailableError
-
-_T = TypeVar("_T")
 
 RETRY_S = 0.5
 
@@ -27,8 +24,8 @@ class Progress:
     unit: str = "bytes"
 
 
-ProgressCallback: TypeAlias = Callable[[Progress], None]
-NoticeCallback: TypeAlias = Callable[[str], None]
+type ProgressCallback = Callable[[Progress], None]
+type NoticeCallback = Callable[[str], None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +58,7 @@ class Monitor:
             cancellation.sleep(seconds)
         self.check()
 
-    def persist(self, call: Callable[[], _T], limit_s: float = math.inf) -> _T:
+    def persist[T](self, call: Callable[[], T], limit_s: float = math.inf) -> T:
         """Repeats a call while a server is unavailable, for at most `limit_s`.
 
         The call must be harmless to repeat after a try that took effect without an answer.

@@ -13,7 +13,6 @@ import os
 import time
 from collections.abc import Sequence
 from datetime import UTC, datetime
-from typing import TypeVar
 
 from google.protobuf.message import Message
 
@@ -33,7 +32,6 @@ from gateway.security.identity import ANY, AUTHORITY_FILE, Identity, Material, r
 
 log = logging.getLogger(__name__)
 
-M = TypeVar("M", bound=Message)
 
 CHECK_IN_S = 5.0
 RETRY_S = 0.5
@@ -176,7 +174,9 @@ async def _with_current_authority(identity: Identity, client: SecurityClient) ->
     return identity.read()
 
 
-async def _call_plain(client: SecurityClient, method: str, request: Message, kind: type[M]) -> M:
+async def _call_plain[M: Message](
+    client: SecurityClient, method: str, request: Message, kind: type[M]
+) -> M:
     """For an identity whose TLS handshakes fail. The messages hold no secret, and the caller uses
     only those parts of the reply that the authority has signed."""
     async with SecurityClient(client.address, None, TIMEOUT_S) as plain:

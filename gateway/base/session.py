@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self
 
 from gateway import forking
 from gateway.base import loop
@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     from gateway.core import Client
     from gateway.proto.calls import Call
     from gateway.proto.cluster_pb2 import ClusterStatusResponse
-
-_T = TypeVar("_T")
 
 
 @dataclass
@@ -82,7 +80,7 @@ class Session:
             found = self._capabilities = loop.wait(learning, self._loop)
         return found
 
-    def run(self, operation: Callable[[MdsClient], Coroutine[Any, Any, _T]]) -> _T:
+    def run[T](self, operation: Callable[[MdsClient], Coroutine[Any, Any, T]]) -> T:
         """Waits for a method of the client, as in `run(lambda mds: mds.info(path))`.
 
         A request that the server cannot serve is refused before it is sent.

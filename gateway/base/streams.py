@@ -7,18 +7,14 @@ import time
 from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from typing import TypeVar
 
 from gateway import cancellation
 
-_Item = TypeVar("_Item")
-_Result = TypeVar("_Result")
-
 
 @contextlib.contextmanager
-def workers(
-    function: Callable[[_Item], _Result], count: int
-) -> Iterator[Callable[[_Item], Future[_Result]]]:
+def workers[Result, Item](
+    function: Callable[[Item], Result], count: int
+) -> Iterator[Callable[[Item], Future[Result]]]:
     """Yields a function that runs `function` in one of so many threads.
 
     At the end, calls that have not finished are cancelled, also in their waits, and are awaited.
@@ -33,12 +29,12 @@ def workers(
             pool.shutdown(wait=False, cancel_futures=True)
 
 
-def parallel(
-    function: Callable[[_Item], _Result], items: Iterable[_Item], streams: int
-) -> Generator[_Result, None, None]:
+def parallel[Item, Result](
+    function: Callable[[Item], Result], items: Iterable[Item], streams: int
+) -> Generator[Result]:
     """The function's results, in order; it runs in so many threads, and never far ahead. The first
     error ends it."""
-    waiting: deque[Future[_Result]] = deque()
+    waiting: deque[Future[Result]] = deque()
     with workers(function, streams) as submit:
         for item in items:
             waiting.append(submit(item))

@@ -5,7 +5,6 @@ import asyncio
 import logging
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 from gateway.chunkserver import identity
 from gateway.daemon.backoff import Backoff
@@ -16,10 +15,8 @@ log = logging.getLogger("gateway.chunkserver")
 RETRY_FIRST_S = 0.5
 RETRY_MAX_S = 8.0
 
-_T = TypeVar("_T")
 
-
-async def with_space(folder: Path, step: Callable[[], _T]) -> _T:
+async def with_space[T](folder: Path, step: Callable[[], T]) -> T:
     """Runs a blocking step of the start on a thread, and repeats it while the disk is full.
 
     Raises NoSpaceError for a new data directory, because its user is there to choose another."""

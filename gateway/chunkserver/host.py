@@ -20,7 +20,7 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from gateway.chunkserver import addresses, memory, replicas, reports
 from gateway.chunkserver.access import Access, option_of
@@ -71,8 +71,6 @@ REPORT_GAP_S = 0.05
 TAKEN_S = 8.0
 SCRUB_RATE = 16 << 20
 SCRUB_PERIOD_S = 7 * 86400
-
-_T = TypeVar("_T")
 
 
 @dataclass(frozen=True)
@@ -332,7 +330,7 @@ class Host:
             )
         return response
 
-    async def _persist(self, call: Callable[[], Awaitable[_T]], patience_s: float = 0) -> _T:
+    async def _persist[T](self, call: Callable[[], Awaitable[T]], patience_s: float = 0) -> T:
         """Calls the MDS until it answers, or until the one of our cluster does. What it refuses is
         raised, but for what another one has: that only after ``patience_s``."""
         backoff = Backoff(RETRY_FIRST_S, RETRY_MAX_S, spread=0.5)

@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn
 
 import click
 from click.core import ParameterSource
@@ -33,8 +33,6 @@ if TYPE_CHECKING:
 
 BAD = ("offline", "unstable", "retired", "no majority", "no leader")
 """What the cells begin with that somebody has to see to."""
-
-_Function = TypeVar("_Function", bound=Callable[..., Any])
 
 
 @dataclass
@@ -247,7 +245,7 @@ def _restore_identity(before: str | None) -> None:
         os.environ[IDENTITY_VARIABLE] = before
 
 
-def shared_options(function: _Function) -> _Function:
+def shared_options[Function: Callable[..., Any]](function: Function) -> Function:
     """Adds the shared options to a command; they may stand before or after its name."""
     options = [
         click.option(

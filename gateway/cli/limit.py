@@ -2,7 +2,7 @@
 """`copygate volume limit` and `copygate pool limit`."""
 
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -10,10 +10,8 @@ from gateway.api.limits import Limit, Limits
 from gateway.cli.app import VOLUME, App, pass_app, table, volume_path
 from gateway.limits import BURST_SECONDS_DEFAULT, KINDS, format_limit, title
 
-F = TypeVar("F", bound=Callable[..., None])
 
-
-def _limit_options(command: F) -> F:
+def _limit_options[F: Callable[..., None]](command: F) -> F:
     options = []
     for kind in KINDS:
         flag, counts = "--" + kind.replace("_", "-"), kind.endswith("iops")

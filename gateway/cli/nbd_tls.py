@@ -3,14 +3,12 @@
 
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
-_Function = TypeVar("_Function", bound=Callable[..., Any])
 
-
-def tls_options(prefix: str = "") -> Callable[[_Function], _Function]:
+def tls_options[Function: Callable[..., Any]](prefix: str = "") -> Callable[[Function], Function]:
     """Adds --PREFIXtls, --PREFIXtls-certificates and --PREFIXtls-psk, for `Tls.chosen`."""
     options = [
         click.option(
@@ -30,7 +28,7 @@ def tls_options(prefix: str = "") -> Callable[[_Function], _Function]:
         ),
     ]  # fmt: skip
 
-    def decorate(function: _Function) -> _Function:
+    def decorate(function: Function) -> Function:
         for option in reversed(options):
             function = option(function)
         return function

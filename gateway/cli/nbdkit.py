@@ -2,17 +2,15 @@
 """The options that choose nbdkit, and the former location of gateway.nbd.nbdkit."""
 
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
 from gateway.nbd.nbdkit import *  # noqa: F403
 from gateway.nbd.nbdkit import DEFAULT_THREADS, PLUGINS
 
-_Function = TypeVar("_Function", bound=Callable[..., Any])
 
-
-def plugin_options(function: _Function) -> _Function:
+def plugin_options[Function: Callable[..., Any]](function: Function) -> Function:
     """--plugin and --threads, the same for all that serve volumes over NBD."""
     options = [
         click.option(

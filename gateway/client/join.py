@@ -11,7 +11,6 @@ import contextlib
 import errno
 import ssl
 from collections.abc import Sequence
-from typing import TypeVar
 
 from google.protobuf.message import Message
 
@@ -29,8 +28,6 @@ from gateway.rpc import frame
 from gateway.rpc.client import BaiduClient, CallError
 from gateway.rpc.endpoint import Endpoint
 from gateway.security import certificates
-
-M = TypeVar("M", bound=Message)
 
 ELECTION_S = 10.0
 """How long to keep asking while servers answer that they do not lead."""
@@ -117,7 +114,7 @@ async def _pinned_authority(endpoint: Endpoint, pinned: bytes, pinned_key: bytes
     raise ForeignError("its authority is not the one that issued the token")
 
 
-async def _call(
+async def _call[M: Message](
     endpoint: Endpoint, tls: ssl.SSLContext | None, method: str, request: Message, kind: type[M]
 ) -> M:
     service = f"{sec.DESCRIPTOR.package}.JoinService"

@@ -9,7 +9,7 @@ from collections.abc import Callable, Coroutine, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
@@ -46,7 +46,6 @@ from gateway.rpc.curvebs import RECYCLE_BIN, ROOT_OWNER, sign
 if TYPE_CHECKING:
     from gateway.proto.calls import AsyncCall
 
-M = TypeVar("M", bound=Message)
 
 __all__ = ["PAGE", "MdsClient", "Snapshot", "SnapshotPage", "Volume", "Volumes", "describe_client"]
 
@@ -84,7 +83,7 @@ _BY_STATUS: dict[int, type[CopygateError]] = {
 }
 
 
-Volumes: TypeAlias = list[Volume]
+type Volumes = list[Volume]
 """Named, because MdsClient has a method of the name list."""
 
 

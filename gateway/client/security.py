@@ -2,7 +2,7 @@
 """A client of the MDS's SecurityService."""
 
 from collections.abc import Iterable, Sequence
-from typing import Self, TypeVar
+from typing import Self
 
 from google.protobuf.message import Message
 
@@ -10,8 +10,6 @@ from gateway.client.servers import Servers
 from gateway.daemon.run_folder import asked_mds_grpc
 from gateway.proto import security_pb2 as sec
 from gateway.security.identity import NONE, Identity
-
-M = TypeVar("M", bound=Message)
 
 
 class SecurityClient:
@@ -30,7 +28,7 @@ class SecurityClient:
     async def close(self) -> None:
         await self._servers.close()
 
-    async def call(self, method: str, request: Message, response_type: type[M]) -> M:
+    async def call[M: Message](self, method: str, request: Message, response_type: type[M]) -> M:
         """Calls a method of security.proto."""
         name = f"/{sec.DESCRIPTOR.package}.SecurityService/{method}"
         return (await self._servers.call(name, request, response_type))[0]

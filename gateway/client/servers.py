@@ -9,7 +9,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable
 from types import SimpleNamespace
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import grpc
 import grpc.aio
@@ -43,8 +43,6 @@ from gateway.security.identity import Identity
 
 log = logging.getLogger(__name__)
 
-M = TypeVar("M", bound=Message)
-T = TypeVar("T")
 
 DETAIL_KEY = "copygate-detail-bin"
 LEADER_KEY = "copygate-leader-bin"
@@ -187,7 +185,7 @@ class Servers:
         self.standbys = standbys
         return dict(zip(self._addresses, found, strict=True))
 
-    async def call(
+    async def call[M: Message](
         self,
         name: str,
         request: Message,
@@ -262,7 +260,9 @@ class Servers:
                 if not interval_s:
                     tried.clear()
 
-    async def _unless_replaced(self, attempt: Awaitable[T], address: str, patience_s: float) -> T:
+    async def _unless_replaced[T](
+        self, attempt: Awaitable[T], address: str, patience_s: float
+    ) -> T:
         """Awaits an attempt at `address`. Once another server leads, fails as a standby would."""
         call: asyncio.Future[Any] = asyncio.ensure_future(attempt)
         told: asyncio.Future[str] = asyncio.get_running_loop().create_future()
@@ -367,7 +367,7 @@ class Servers:
         return kind(reason)  # the server says what it is about
 
 
-async def _try(
+async def _try[M: Message](
     link: Link,
     name: str,
     request: Message,

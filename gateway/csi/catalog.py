@@ -15,7 +15,6 @@ import hashlib
 import re
 import secrets
 from collections.abc import Callable, Iterator
-from typing import TypeVar
 
 from gateway.api.snapshots import Snapshots
 from gateway.api.volumes import VolumeInfo, Volumes, volume_info
@@ -26,8 +25,6 @@ from gateway.volume_rules import Operation
 from gateway.volumes import namespace, permission
 from gateway.volumes.attributes import Attributes, Values
 from gateway.volumes.names import volume_path
-
-_T = TypeVar("_T")
 
 VOLUME, SNAPSHOT, HOLD, GARBAGE = "volume/", "snapshot/", "hold/", "garbage/"
 PUBLISHED, FORMATTING, NODE = "published/", "formatting/", "node/"
@@ -115,7 +112,7 @@ class Catalog:
         stored = self.get(VOLUME + stem_of_id(volume_id))
         return stored if stored and VolumeRecord.FromString(stored).id == volume_id else None
 
-    def _in_directory(self, call: Callable[[], _T]) -> _T:
+    def _in_directory[T](self, call: Callable[[], T]) -> T:
         try:
             return call()
         except NotFoundError:

@@ -3,7 +3,6 @@
 
 from collections.abc import Iterator
 from itertools import islice
-from typing import TypeVar
 
 from gateway.csi import arguments
 from gateway.csi.arguments import require
@@ -17,8 +16,6 @@ from gateway.errors import InvalidArgumentError, UnavailableError
 from gateway.proto import csi_pb2 as csi
 from gateway.volumes import space
 from gateway.volumes.space import DEFAULT_POOL
-
-_T = TypeVar("_T")
 
 PAGE_MAX = 1000
 _TOKEN = "after:"  # noqa: S105 - the prefix of a position in a listing
@@ -170,7 +167,7 @@ def _position(token: str) -> str:
     return token.removeprefix(_TOKEN)
 
 
-def _page(found: Iterator[tuple[str, _T]], max_entries: int) -> tuple[list[_T], str]:
+def _page[T](found: Iterator[tuple[str, T]], max_entries: int) -> tuple[list[T], str]:
     """The first items, and the token of the next page if there is one."""
     if max_entries < 0:
         raise InvalidArgumentError("max_entries is negative")

@@ -9,14 +9,13 @@ again.
 
 import asyncio
 from collections.abc import Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
-T = TypeVar("T")
 FATAL = "fatal"
 """In the context of the exception handler: the name of the task that failed."""
 
 
-def start(work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
+def start[T](work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
     """Runs `work` as a task; `name` says in the log what does not work without it."""
     task = asyncio.create_task(work, name=name)
     task.add_done_callback(_ended)

@@ -11,7 +11,7 @@ replaced, and the inode those of its latest erasures.
 """
 
 from collections.abc import Container, Iterable, Iterator
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from gateway.fs import layout
 from gateway.fs.layout import CHUNK, FILE_MAX, Span
@@ -22,7 +22,6 @@ COMPACTED_BYTES = 32 << 10
 """Half the size at which a mount compacts a chunk's record."""
 AHEAD_NS = 10**9
 """A record that is further ahead of the clock is from before the clock was set back."""
-_Record = TypeVar("_Record", pb.Slice, pb.Erasure)
 
 
 class Order(NamedTuple):
@@ -104,7 +103,9 @@ def doubted(inode: pb.Inode, chunk: pb.Chunk, part: pb.Slice, order: Order) -> i
     return max(layout.size_of(rest) - layout.size_of(shown), end - inode.size)
 
 
-def _later(records: Iterable[_Record], order: Order) -> Iterator[_Record]:
+def _later[Record: (pb.Slice, pb.Erasure)](
+    records: Iterable[Record], order: Order
+) -> Iterator[Record]:
     after, times, merged = order
     for one in records:
         is_later = one.version > after and (times is None or one.written_ns in times)

@@ -3,7 +3,6 @@
 
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
-from typing import TypeAlias
 
 BLOCK = 4096
 """Zeros become a hole in units of this size."""
@@ -12,7 +11,7 @@ CHUNK = 1 << 20
 ZEROS = bytes(CHUNK)
 _ZERO_BLOCK = bytes(BLOCK)
 
-Range: TypeAlias = tuple[int, int]
+type Range = tuple[int, int]
 """Offset and length."""
 
 

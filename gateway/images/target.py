@@ -9,7 +9,7 @@ import stat
 import tempfile
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import IO, TypeAlias
+from typing import IO
 
 from gateway.base.progress import Monitor
 from gateway.errors import BusyError, ExistsError, NoSpaceError, NotFoundError
@@ -21,7 +21,7 @@ from gateway.images.outputs import Compressed, output_to
 from gateway.images.streams import File, descriptor_of, temporary_space
 from gateway.units import format_size
 
-Chunks: TypeAlias = Iterable[tuple[int, bytes]]
+type Chunks = Iterable[tuple[int, bytes]]
 
 _READER_POLL_S = 0.05
 

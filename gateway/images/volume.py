@@ -41,7 +41,7 @@ def as_disk(volume: Volume, monitor: Monitor, salvage: Salvage | None = None) ->
 
 def read_chunks(
     disk: Disk, threads: int, monitor: Monitor, step: str
-) -> Generator[tuple[int, bytes], None, None]:
+) -> Generator[tuple[int, bytes]]:
     """The offset and data of each allocated chunk, in order."""
 
     def read(chunk: Range) -> tuple[int, bytes]:

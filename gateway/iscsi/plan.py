@@ -10,7 +10,6 @@ without its logical units, which it would take for a loss.
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
-from typing import TypeAlias
 
 # What is negotiated with initiators. The module's iscsi/negotiation.c declares
 # MaxRecvDataSegmentLength, has each key's default, and needs a MaxBurstLength of at least 256 KiB.
@@ -153,7 +152,7 @@ class EndSessions:
     kept: frozenset[str] | None
 
 
-Action: TypeAlias = (
+type Action = (
     NewTarget
     | SetParameter
     | NewLun

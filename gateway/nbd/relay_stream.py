@@ -7,11 +7,8 @@ import socket
 import threading
 from collections.abc import Callable
 from functools import partial
-from typing import TypeVar
 
 from gateway.nbd.gnutls import Credentials, TlsSession, WouldBlockError
-
-_T = TypeVar("_T")
 
 UNIX_BUFFER_BYTES = 1 << 20
 
@@ -74,7 +71,7 @@ class Stream:
         finally:
             thread.join()  # it uses the descriptors, which the caller closes next
 
-    async def _complete(self, call: Callable[[], _T], *, writes: bool) -> _T:
+    async def _complete[T](self, call: Callable[[], T], *, writes: bool) -> T:
         await asyncio.sleep(0)  # a peer that never pauses must not stall others and the deadlines
         while True:
             try:

@@ -51,7 +51,7 @@ def _text_table(section: Section) -> Iterator[str]:
     rows = [[*map(printable, row)] for row in (section.columns, *section.rows) if section.rows]
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     for row in rows:
-        yield "  ".join(map(str.ljust, row, widths)).rstrip()
+        yield "  ".join(map(str.ljust, row, widths, strict=True)).rstrip()
 
 
 def as_html(document: Document) -> str:

@@ -8,7 +8,7 @@ import math
 import ssl
 import time
 from contextlib import nullcontext
-from typing import TypeVar, cast
+from typing import cast
 
 from google.protobuf.message import Message
 
@@ -20,7 +20,6 @@ from gateway.rpc.sockets import socket_reason
 
 log = logging.getLogger(__name__)
 
-M = TypeVar("M", bound=Message)
 _Answer = tuple[frame.Response, bytes, bytes]
 
 
@@ -98,7 +97,7 @@ class BaiduClient:
         if self._connection is not None:
             self._connection.abort()
 
-    async def call(
+    async def call[M: Message](
         self,
         service: str,
         method: str,

@@ -6,7 +6,6 @@ import contextlib
 import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from pathlib import Path
-from typing import TypeVar
 
 import grpc
 import grpc.aio
@@ -30,7 +29,6 @@ __all__ = ["CompactedError", "EtcdClient", "EtcdConfig", "after"]
 
 log = logging.getLogger(__name__)
 
-M = TypeVar("M", bound=Message)
 
 PAUSE_S = 0.05
 """After all members were asked in vain."""
@@ -161,7 +159,7 @@ class EtcdClient:
         with contextlib.suppress(NotFoundError):
             await self._call("Lease/LeaseRevoke", et.LeaseRequest(id=lease), et.LeaseResponse, 2)
 
-    async def watch(self, prefix: bytes, revision: int) -> AsyncGenerator[et.WatchResponse, None]:
+    async def watch(self, prefix: bytes, revision: int) -> AsyncGenerator[et.WatchResponse]:
         """Changes of keys with the prefix from the revision on, whole revisions at a time, from one
         member: raises UnavailableError when it is lost. Raises CompactedError."""
         member = self.member
@@ -227,7 +225,7 @@ class EtcdClient:
                 )
                 await self._call("Maintenance/Alarm", lift, et.AlarmResponse)
 
-    async def _call(
+    async def _call[M: Message](
         self,
         method: str,
         request: Message,

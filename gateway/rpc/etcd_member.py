@@ -3,7 +3,6 @@
 
 import asyncio
 import logging
-from typing import TypeVar
 
 import grpc
 import grpc.aio
@@ -15,7 +14,6 @@ from gateway.rpc.etcd_config import EtcdConfig, parse_url
 
 log = logging.getLogger(__name__)
 
-M = TypeVar("M", bound=Message)
 
 TRY_S = 1.0
 """A member that is silent for longer counts as unreachable."""
@@ -87,7 +85,7 @@ class Member:
             self._login.cancel()
         await self._channel.close()
 
-    async def ask(
+    async def ask[M: Message](
         self, method: str, request: Message, kind: type[M], timeout_s: float = LONG_S
     ) -> M:
         """Sends a request, and repeats it after a login if the member rejects the token."""
@@ -144,7 +142,7 @@ class Member:
             self._token = ""
         return None
 
-    async def _send(
+    async def _send[M: Message](
         self,
         method: str,
         request: Message,

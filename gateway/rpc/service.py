@@ -4,7 +4,7 @@
 from collections.abc import Awaitable, Callable, Container, Iterable
 from dataclasses import dataclass, field
 from functools import lru_cache
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from google.protobuf.descriptor import Descriptor, FieldDescriptor, ServiceDescriptor
 from google.protobuf.message import DecodeError, Message
@@ -17,7 +17,6 @@ if TYPE_CHECKING:
     from gateway.proto.web_pb2 import LoginRecord
     from gateway.security.identity import Principal
 
-M = TypeVar("M", bound=Message)
 
 AS_USER = "as_user."
 """Precedes the service's name in a gRPC call that a web server makes for a user. An older MDS
@@ -121,7 +120,7 @@ def _string_fields(descriptor: Descriptor) -> tuple[str, ...]:
     )
 
 
-def decode_message(message_type: type[M], data: bytes) -> M:
+def decode_message[M: Message](message_type: type[M], data: bytes) -> M:
     """Parses ``data`` strictly: no missing required field, no string that is not UTF-8.
 
     Raises ProtocolError. (The runtime itself accepts both in proto2.)

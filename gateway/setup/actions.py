@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from gateway import cancellation
 from gateway.api import join
@@ -46,8 +46,6 @@ from gateway.setup.etcd import client as etcd
 from gateway.setup.model import SERVERS, Cluster, Machine, Secrets, Server, Tables
 from gateway.setup.settings import with_settings
 
-T = TypeVar("T")
-
 TOKEN_ROLES = ("admin", "mds")
 JOIN_HINT = "for a new token, run on a machine of the cluster: copygate machine token"
 FOLLOW_S = 5.0
@@ -60,7 +58,7 @@ class ChangedError(BusyError):
     """Another machine has changed the cluster's record, so the plan is outdated."""
 
 
-def patiently(attempt: Callable[[], T]) -> T:
+def patiently[T](attempt: Callable[[], T]) -> T:
     """Repeats an operation that fails while a daemon starts or a leader is elected."""
     deadline = time.monotonic() + PATIENCE_S
     while True:
@@ -76,7 +74,7 @@ def session(*preferred: str) -> Session:
     return state.session(state.load().servers, *preferred)
 
 
-def as_admin(operation: Callable[[Session], T]) -> T:
+def as_admin[T](operation: Callable[[Session], T]) -> T:
     with session("token", "admin") as admin:
         return patiently(lambda: operation(admin))
 

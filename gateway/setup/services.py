@@ -4,7 +4,6 @@
 import contextlib
 import time
 from collections.abc import Callable
-from typing import TypeVar
 
 from gateway import cancellation
 from gateway.errors import AccessError, CopygateError
@@ -12,7 +11,6 @@ from gateway.setup import layout, state, systemd
 from gateway.setup.actions import Actions, patiently, session
 from gateway.setup.model import Machine
 
-T = TypeVar("T")
 DENIAL_S = 60
 
 
@@ -46,7 +44,7 @@ def reload_gateways(actions: Actions) -> None:
     restart(actions, *others)
 
 
-def despite_denials(operation: Callable[[], T]) -> T:
+def despite_denials[T](operation: Callable[[], T]) -> T:
     """During an election, a server that still has a former identity causes an AccessError."""
     deadline = time.monotonic() + DENIAL_S
     while True:

@@ -4,11 +4,9 @@
 import copy
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Concatenate, ParamSpec
+from typing import Concatenate
 
 from gateway.setup.actions import Actions
-
-P = ParamSpec("P")
 
 
 @dataclass(init=False, slots=True)
@@ -22,7 +20,7 @@ class Step:
     replans: bool
     loss: str | None
 
-    def __init__(
+    def __init__[**P](
         self,
         text: str,
         action: Callable[Concatenate[Actions, P], None],

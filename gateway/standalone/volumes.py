@@ -6,7 +6,7 @@ import contextlib
 import logging
 from collections.abc import Callable, Iterator
 from dataclasses import replace
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from gateway.base.session import Session
 from gateway.daemon.folder import exclusive, make_folder
@@ -25,10 +25,8 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("gateway.up")
 
-_T = TypeVar("_T")
 
-
-async def _with_cluster(session: Session, work: Callable[[Session], _T]) -> _T:
+async def _with_cluster[T](session: Session, work: Callable[[Session], T]) -> T:
     """Runs blocking library code in a thread."""
     from gateway.client.mds import MdsClient  # noqa: PLC0415 - imports gRPC
 

@@ -50,7 +50,7 @@ def run(
     *,
     compare: bool,
     polite: bool,
-) -> Generator[Step, None, None]:
+) -> Generator[Step]:
     """Yields each step when it and all earlier ones are durable in the copy.
 
     With `compare`, only blocks that differ are written, so that the others stay shared with the

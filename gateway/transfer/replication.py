@@ -349,9 +349,7 @@ class Transfer:
         monitor = Monitor(notice=self._notice)
         return rewriting.marked(self._target.session, self._replica, there, REPLICATION, monitor)
 
-    def _write(
-        self, here: Volume, there: Volume, planned: Iterable[Step]
-    ) -> Generator[Step, None, None]:
+    def _write(self, here: Volume, there: Volume, planned: Iterable[Step]) -> Generator[Step]:
         """Yields each step when it and all earlier ones are done."""
         turns = Turns(here)
 

@@ -2,11 +2,8 @@
 """Names of volumes and snapshots."""
 
 from collections.abc import Iterable
-from typing import TypeVar
 
 from gateway.base.loop import wait
-
-_T = TypeVar("_T")
 
 BLOCK_SIZE_4KN = 4096
 MARK = "@"
@@ -20,7 +17,7 @@ def volume_path(name: str) -> str:
     return name if name.startswith("/") else f"/{name}"
 
 
-def listed(values: Iterable[_T]) -> tuple[_T, ...]:
+def listed[T](values: Iterable[T]) -> tuple[T, ...]:
     """The values of a list argument. A string is one value, not a sequence of letters."""
     return (values,) if isinstance(values, str) else tuple(values)  # type: ignore[return-value]
 

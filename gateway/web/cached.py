@@ -6,11 +6,8 @@ import math
 import threading
 import time
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
 from gateway.errors import BusyError, CopygateError
-
-_T = TypeVar("_T")
 
 FRESH_S = 30
 PEEK_FRESH_S = 300
@@ -18,17 +15,17 @@ WAIT_S = 5
 PEEK_WAIT_S = 0.2
 
 
-class Cached(Generic[_T]):
+class Cached[T]:
     """Only one thread reads at a time."""
 
-    def __init__(self, read: Callable[[], _T], clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, read: Callable[[], T], clock: Callable[[], float] = time.monotonic) -> None:
         self._read, self._clock = read, clock
         self._lock = threading.Lock()
-        self._value: _T | None = None
+        self._value: T | None = None
         self._read_s = -math.inf
         self._changes = self._seen = 0
 
-    def get(self) -> _T:
+    def get(self) -> T:
         """Waits for a fresh value. Raises the reader's errors."""
         if not self._lock.acquire(timeout=WAIT_S):
             raise BusyError("the backup target is still being read", hint="try again")
@@ -39,7 +36,7 @@ class Cached(Generic[_T]):
         finally:
             self._lock.release()
 
-    def peek(self) -> _T | None:
+    def peek(self) -> T | None:
         """Renews the value in the background. None: no recent one is known."""
         age_s = FRESH_S if self._value is None else PEEK_FRESH_S
         if self._is_older(age_s) and self._lock.acquire(blocking=False):
@@ -60,7 +57,7 @@ class Cached(Generic[_T]):
     def _is_older(self, age_s: float) -> bool:
         return self._seen != self._changes or self._clock() - self._read_s >= age_s
 
-    def _refresh(self) -> _T:
+    def _refresh(self) -> T:
         changes, value = self._changes, None
         try:
             value = self._read()

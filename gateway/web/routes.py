@@ -8,7 +8,7 @@ import operator
 import re
 import types
 from collections.abc import Callable, Iterable
-from typing import Annotated, Any, Generic, Literal, TypeVar, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Literal, get_args, get_origin, get_type_hints
 
 from fastapi import APIRouter, Depends, Query, Request
 from fastapi.responses import JSONResponse
@@ -18,9 +18,6 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from gateway.base.results import to_json
 from gateway.errors import InvalidArgumentError
 from gateway.web.failures import Failure
-
-_T = TypeVar("_T")
-_F = TypeVar("_F", bound=Callable[..., Any])
 
 PAGE_MAX = 1000
 _EMPTY = re.compile(rb"(?!gateway=)\w+=")
@@ -55,10 +52,10 @@ def without_empty_parameters(app: ASGIApp) -> ASGIApp:
 
 
 @dataclasses.dataclass(frozen=True)
-class Page(Generic[_T]):
+class Page[T]:
     """A part of a list. `total` counts all matching items."""
 
-    items: list[_T]
+    items: list[T]
     total: int
     offset: int
     limit: int
@@ -71,7 +68,7 @@ class Selection:
     offset: Annotated[int, Query(ge=0, lt=1 << 31)] = 0
     limit: Annotated[int, Query(ge=1, le=PAGE_MAX)] = 50
 
-    def page(self, items: Iterable[_T], describe: Callable[[_T], Any] = to_json) -> Page[_T]:
+    def page[T](self, items: Iterable[T], describe: Callable[[T], Any] = to_json) -> Page[T]:
         """Searches the texts of the items' JSON, and sorts by one of its keys with null first."""
         rows = [(describe(item), item) for item in items]
         if key := self.sort.removeprefix("-"):
@@ -93,11 +90,13 @@ SeenId = Annotated[
 ]
 
 
-def route(router: APIRouter, request: str, status: int = 200) -> Callable[[_F], _F]:
+def route[F: Callable[..., Any]](
+    router: APIRouter, request: str, status: int = 200
+) -> Callable[[F], F]:
     """Serves a function for "METHOD /path". Pages can still call the function itself."""
     method, path = request.split()
 
-    def register(function: _F) -> _F:
+    def register(function: F) -> F:
         signature = inspect.signature(function)
         known = {name for name in signature.parameters if f"{{{name}" not in path} - {
             "user",

@@ -35,13 +35,13 @@ class Command:
     description: list[Block]
     epilog: list[Block]
     options: list[Option]
-    subcommands: dict[str, "Command"]
+    subcommands: dict[str, Command]
 
     @property
     def name(self) -> str:
         return " ".join(self.path)
 
-    def walk(self) -> Iterator["Command"]:
+    def walk(self) -> Iterator[Command]:
         """This command and all commands below it."""
         yield self
         for subcommand in self.subcommands.values():

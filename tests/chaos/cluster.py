@@ -63,7 +63,7 @@ class ClientProcess:
 
     _numbers = itertools.count(1)
 
-    def __init__(self, role: Role, cluster: "Cluster", seed: int) -> None:
+    def __init__(self, role: Role, cluster: Cluster, seed: int) -> None:
         self.role = role
         self._network = cluster.network
         self._shims = cluster.shims

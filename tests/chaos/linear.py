@@ -134,7 +134,7 @@ class Span(NamedTuple):
     since: int
     until: int
 
-    def both(self, other: "Span") -> "Span":
+    def both(self, other: Span) -> Span:
         """The moments in both; none if since > until."""
         return Span(max(self.since, other.since), min(self.until, other.until))
 

@@ -22,7 +22,7 @@ import threading
 from collections.abc import Callable, Collection, Iterator, Sequence
 from pathlib import Path
 from types import TracebackType
-from typing import Any, TypeVar
+from typing import Any
 
 from pyroute2 import IPRoute
 from pyroute2.netlink.exceptions import NetlinkError
@@ -31,8 +31,6 @@ from support.process import Daemon
 from support.tools import CLEAN_ENV, run, which
 
 from chaos.relay import PASSED
-
-T = TypeVar("T")
 
 _CLONE_NEWNET = 0x40000000
 _LIBC = ctypes.CDLL(None, use_errno=True)
@@ -63,7 +61,7 @@ class Namespace:
         return os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
 
     @staticmethod
-    def _in_thread(function: Callable[[], T]) -> T:
+    def _in_thread[T](function: Callable[[], T]) -> T:
         """A thread's namespace is its own; it ends with the thread."""
         results: list[T] = []
         failures: list[BaseException] = []
@@ -91,7 +89,7 @@ class Namespace:
         """Where other processes find it, while this process lives and close() was not called."""
         return f"/proc/{os.getpid()}/fd/{self._fd}"
 
-    def run(self, function: Callable[[], T]) -> T:
+    def run[T](self, function: Callable[[], T]) -> T:
         """Calls a function inside, in a thread of its own."""
 
         def inside() -> T:
@@ -116,7 +114,7 @@ class Namespace:
         os.dup2(new, self._fd, inheritable=False)
         os.close(new)
 
-    def links(self, function: Callable[[Any], T]) -> T:
+    def links[T](self, function: Callable[[Any], T]) -> T:
         """Calls a function with pyroute2's IPRoute inside."""
 
         def inside() -> T:
@@ -155,7 +153,7 @@ class Network:
         self._relays: dict[str, Daemon] = {}
         self.netem = False
 
-    def __enter__(self) -> "Network":
+    def __enter__(self) -> Network:
         try:
             self._build()
         except BaseException:
@@ -188,7 +186,7 @@ class Network:
         """The command line that runs a program on a host."""
         return self._hosts[host].argv(argv)
 
-    def on(self, host: str, function: Callable[[], T]) -> T:
+    def on[T](self, host: str, function: Callable[[], T]) -> T:
         """Calls a function on a host."""
         return self._hosts[host].run(function)
 

@@ -112,7 +112,7 @@ def test_to_ask_for_another_one_changes_nothing_that_was_chosen(uri: str, other:
     client.close()
 
 
-def negotiate(uri: str, *queries: str) -> "nbd.NBD":
+def negotiate(uri: str, *queries: str) -> nbd.NBD:
     """A handle that has not chosen its export yet."""
     handle = nbd.NBD()
     handle.set_opt_mode(True)
@@ -123,13 +123,13 @@ def negotiate(uri: str, *queries: str) -> "nbd.NBD":
     return handle
 
 
-def listed(handle: "nbd.NBD") -> list[str]:
+def listed(handle: nbd.NBD) -> list[str]:
     names: list[str] = []
     handle.opt_list_meta_context(names.append)
     return names
 
 
-def status(handle: "nbd.NBD", length: int, offset: int, flags: int = 0) -> dict[str, list[int]]:
+def status(handle: nbd.NBD, length: int, offset: int, flags: int = 0) -> dict[str, list[int]]:
     """For each context, the lengths and flags of its extents, alternating."""
     found: dict[str, list[int]] = {}
     handle.block_status(

@@ -27,7 +27,7 @@ def servers(stack: Stack, door: str) -> tuple[Gateway, Gateway]:
     return stack.gateway("disk", door=door), stack.gateway("disk", door=door)
 
 
-def negotiate(server: Gateway) -> "nbd.NBD":
+def negotiate(server: Gateway) -> nbd.NBD:
     """A handle that has sent every option that only queries, and has not chosen an export."""
     handle = nbd.NBD()
     handle.set_opt_mode(True)
@@ -60,13 +60,13 @@ def queries(server: Gateway) -> Iterator[None]:
     close(reader)
 
 
-def assert_refused(handle: "nbd.NBD") -> None:
+def assert_refused(handle: nbd.NBD) -> None:
     with pytest.raises(nbd.Error) as refused:
         handle.pwrite(b"late", 0)
     assert refused.value.errnum == errno.ESHUTDOWN
 
 
-def assert_writes(handle: "nbd.NBD") -> None:
+def assert_writes(handle: nbd.NBD) -> None:
     handle.pwrite(b"mine", 0)
     assert handle.pread(4, 0) == b"mine"
 

@@ -48,7 +48,7 @@ class Site:
         local = ["--run-dir", self.run_dir] if line.startswith("iscsi") else []
         return self.up.copygate(*line.split(), *local, status=status)
 
-    def replicate(self, to: "Site", status: int = 0) -> str:
+    def replicate(self, to: Site, status: int = 0) -> str:
         return str(self.run(f"replicate vol1 --to {to.mds}", status).stderr)
 
     def export(self, volume: str = "vol1") -> None:

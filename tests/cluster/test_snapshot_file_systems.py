@@ -51,7 +51,7 @@ class Commits:
         except BaseException as error:  # noqa: BLE001 - the test's thread raises it
             self.error = error
 
-    def __enter__(self) -> "Commits":
+    def __enter__(self) -> Commits:
         self.thread.start()
         return self
 

@@ -12,7 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 from support.tools import copygate
@@ -22,8 +22,6 @@ from support.waiting import wait_until
 from gateway.client.mds import MdsClient
 from gateway.core import Client, Volume
 from gateway.errors import BusyError, StorageError
-
-T = TypeVar("T")
 
 BLOCK = 4096
 SIZE = 40 << 20
@@ -74,7 +72,7 @@ class Model:
     async def connect(self) -> MdsClient:
         return MdsClient(self.up.ready["mds_grpc"])
 
-    def ask(self, question: Coroutine[Any, Any, T]) -> T:
+    def ask[T](self, question: Coroutine[Any, Any, T]) -> T:
         """What the metadata server answers."""
         return self.runner.run(question)
 

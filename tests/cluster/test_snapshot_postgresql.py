@@ -90,7 +90,7 @@ class Commits:
                 return
             self.done = wanted
 
-    def __enter__(self) -> "Commits":
+    def __enter__(self) -> Commits:
         self.thread.start()
         return self
 

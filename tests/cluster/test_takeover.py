@@ -96,7 +96,7 @@ def test_takeover_under_load_keeps_every_acknowledged_write(stack: Stack, door: 
     wait_until(lambda: len(writer.stats.errors) > 200, "more refusals")
     assert writer.stats.acknowledged == acknowledged
     after = [reader.pread(n * 4096, layout.offset(first)) for first, n in layout.runs(256)]
-    assert all(map(same, before, after))
+    assert all(map(same, before, after, strict=True))
     close(reader)
     writer.pause()
     writer.switch(successor.uri)

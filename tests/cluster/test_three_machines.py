@@ -106,7 +106,7 @@ def documented(title: str) -> list[str]:
     return re.findall(r"^```\w+\n(.*?)^```", section, re.MULTILINE | re.DOTALL)
 
 
-def run_machines(script: str, folder: Path) -> "subprocess.CompletedProcess[str]":
+def run_machines(script: str, folder: Path) -> subprocess.CompletedProcess[str]:
     """Runs it where there are three machines."""
     (folder / "script").write_text(MACHINES + script)
     words = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]

@@ -48,7 +48,7 @@ class Embedded:
         document = dict(json.loads(output[begin : end + 3])) if 0 <= begin < end else {}
         return {} if "error" in document else document
 
-    def __enter__(self) -> "Embedded":
+    def __enter__(self) -> Embedded:
         self.daemon.launch()
         try:
             self.ready = wait_until(self._read_ready, "copygate up to be ready")

@@ -83,7 +83,7 @@ class Model:
     size: int
     pages: dict[int, bytes] = field(default_factory=dict)
 
-    def copy(self) -> "Model":
+    def copy(self) -> Model:
         """The model of a snapshot or a clone."""
         return Model(self.size, dict(self.pages))
 

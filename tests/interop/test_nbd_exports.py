@@ -273,7 +273,7 @@ def test_connections_come_and_go_while_others_work(store: Stack, door: str) -> N
 def test_zeroes_without_a_hole_stay_allocated(store: Stack, door: str) -> None:
     """NBD_CMD_FLAG_NO_HOLE reserves the space; without it the space goes back."""
 
-    def status(handle: "nbd.NBD", offset: int) -> int:
+    def status(handle: nbd.NBD, offset: int) -> int:
         flags: list[int] = []
         handle.block_status(4096, offset, lambda _c, _o, entries, _e: flags.extend(entries[1::2]))
         return flags[0]

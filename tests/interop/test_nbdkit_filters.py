@@ -32,7 +32,7 @@ def serve(store: Stack, plugin: str, filters: str = "", *options: str) -> Server
     return Server(store.folder, plugin, f"mds={store.mds_address}", *options, flags=flags)
 
 
-def write(handle: "nbd.NBD", byte: bytes) -> int:
+def write(handle: nbd.NBD, byte: bytes) -> int:
     """The errno of a write to the first block, or 0."""
     try:
         handle.pwrite(byte * 4096, 0)
@@ -41,8 +41,8 @@ def write(handle: "nbd.NBD", byte: bytes) -> int:
     return 0
 
 
-def connect_when_accepted(uri: str) -> "nbd.NBD":
-    def attempt() -> "nbd.NBD | None":
+def connect_when_accepted(uri: str) -> nbd.NBD:
+    def attempt() -> nbd.NBD | None:
         with contextlib.suppress(nbd.Error):
             return connect(uri)
         return None

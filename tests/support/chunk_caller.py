@@ -63,7 +63,7 @@ class Caller:
             name = "chunkserver.copygate.internal"
             self._socket = context.wrap_socket(self._socket, server_hostname=name)
 
-    def __enter__(self) -> "Caller":
+    def __enter__(self) -> Caller:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -67,7 +67,7 @@ class Server:
         """What it has said so far."""
         return tail(self.log, 1000)
 
-    def __enter__(self) -> "Server":
+    def __enter__(self) -> Server:
         self.daemon.start()
         return self
 

@@ -48,7 +48,7 @@ class Etcd:
             ready = partial(tcp_accepts, port)
             self.members.append(Daemon(f"etcd {i}", argv, folder / f"etcd{i}.log", ready))
 
-    def start(self) -> "Etcd":
+    def start(self) -> Etcd:
         """Returns when it has a leader."""
         for member in self.members:
             member.launch()
@@ -79,7 +79,7 @@ class Etcd:
 
         return self.endpoints.index(wait_until(leading, "a leader of etcd")[0])
 
-    def ctl(self, *words: str, value: str = "") -> "subprocess.CompletedProcess[str]":
+    def ctl(self, *words: str, value: str = "") -> subprocess.CompletedProcess[str]:
         """etcdctl; a ``value`` may be longer than a word."""
         return subprocess.run(
             ["etcdctl", f"--endpoints={','.join(self.endpoints)}", *words],

@@ -63,7 +63,7 @@ class Filler:
         close(handle)
         return len(numbers)
 
-    def _connect(self) -> "nbd.NBD | None":
+    def _connect(self) -> nbd.NBD | None:
         """None after a temporary refusal: in a starved guest, the MDS can answer too late."""
         try:
             return connect(self._uri)
@@ -75,7 +75,7 @@ class Filler:
     def _offset(self, number: int) -> int:
         return self._offsets[number % len(self._offsets)]
 
-    def _run(self, handle: "nbd.NBD") -> None:
+    def _run(self, handle: nbd.NBD) -> None:
         end = min(self.acknowledged, default=self._next) + len(self._offsets)
         try:
             while self._next < end and not self._stopping.is_set():

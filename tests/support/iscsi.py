@@ -153,7 +153,7 @@ class Target:
             *("--lun", str(number), "--params", text),
         )
 
-    def start(self) -> "Target":
+    def start(self) -> Target:
         """Starts tgtd and makes the target. The portals come last, as with `copygate iscsi`: a tgtd
         without a target hangs up on whoever connects, and open-iscsi 2.1.8 may never get over that.
         """
@@ -228,7 +228,7 @@ class Target:
         """What tgtadm shows of the target."""
         return self.tgtadm("--op", "show", "--mode", "target")
 
-    def __enter__(self) -> "Target":
+    def __enter__(self) -> Target:
         try:
             return self.start()
         except BaseException:

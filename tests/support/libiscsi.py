@@ -477,7 +477,7 @@ class Session:
             self._context = None
         self._handles.clear()
 
-    def __enter__(self) -> "Session":
+    def __enter__(self) -> Session:
         return self
 
     def __exit__(

@@ -2,11 +2,8 @@
 """A transaction on a dictionary, for tests of what runs inside transactions."""
 
 from collections.abc import Callable, Iterator
-from typing import TypeVar
 
 from gateway.mds.store import Space, Transaction
-
-T = TypeVar("T")
 
 
 class MemoryTransaction:
@@ -57,7 +54,7 @@ class MemoryStore:
     def __init__(self) -> None:
         self.data: dict[tuple[int, bytes], bytes] = {}
 
-    def run(self, function: Callable[[Transaction], T]) -> T:
+    def run[T](self, function: Callable[[Transaction], T]) -> T:
         trial = dict(self.data)
         result = function(MemoryTransaction(trial))
         self.data = trial

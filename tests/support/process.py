@@ -145,7 +145,7 @@ class Daemon:
                 preexec_fn=_die_with_parent,
             )
 
-    def start(self) -> "Daemon":
+    def start(self) -> Daemon:
         """Starts it and waits until it is ready to serve."""
         self.launch()
         self.wait_ready()

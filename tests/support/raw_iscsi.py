@@ -91,7 +91,7 @@ class RawSession:
         self._segment = int(self.negotiated.get("MaxRecvDataSegmentLength", 8192))
         self._first_burst = int(self.negotiated.get("FirstBurstLength", 65536))
 
-    def __enter__(self) -> "RawSession":
+    def __enter__(self) -> RawSession:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -20,7 +20,7 @@ class Relay:
         self._open.set()
         self._pipes: set[asyncio.Task[None]] = set()
 
-    async def start(self) -> "Relay":
+    async def start(self) -> Relay:
         """Listens."""
         self._server = await asyncio.start_server(self._accept, "127.0.0.1", 0)
         self.port = self._server.sockets[0].getsockname()[1]

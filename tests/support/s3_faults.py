@@ -129,7 +129,7 @@ class S3:
         }
         self._server = SeaweedFS(weed(), folder / "seaweedfs") if real else Memory()
 
-    def __enter__(self) -> "S3":
+    def __enter__(self) -> S3:
         self.start()
         return self
 

@@ -72,7 +72,7 @@ class SecuredStack(Stack):
         self.users.create(name, roles=roles, output=self.identities / name, **scope)
         return self.identities / name
 
-    def start(self) -> "SecuredStack":
+    def start(self) -> SecuredStack:
         self.mds.environment[VARIABLE] = str(self.identities / self.mds.name)
         self.mds.start()
         if not self.admin.exists():

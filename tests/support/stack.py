@@ -196,7 +196,7 @@ class Stack:
     def _mds_options(self) -> list[str]:
         return ["--mds", self.mds_address, "--mds-grpc", self._grpc_address]
 
-    def start(self) -> "Stack":
+    def start(self) -> Stack:
         """Starts MDS and chunkservers; every copyset has a leader afterwards."""
         for server in self.metadata_servers:
             server.start()
@@ -270,7 +270,7 @@ class Stack:
         if problems:
             raise ProcessError("\n".join(problems))
 
-    def __enter__(self) -> "Stack":
+    def __enter__(self) -> Stack:
         try:
             return self.start()
         except BaseException:

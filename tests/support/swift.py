@@ -150,7 +150,7 @@ class Swift:
         found = obstore.list(self.bucket(bucket), prefix).collect()
         return {one["path"]: one["last_modified"] for one in found}
 
-    def __enter__(self) -> "Swift":
+    def __enter__(self) -> Swift:
         for daemon in self.daemons:
             daemon.launch()
         for daemon in self.daemons:

@@ -54,7 +54,7 @@ class Up:
         """`copygate status`."""
         return dict(json.loads(self.copygate("status", "--json").stdout))
 
-    def __enter__(self) -> "Up":
+    def __enter__(self) -> Up:
         self.daemon.start()
         return self
 

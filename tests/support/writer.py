@@ -96,7 +96,7 @@ class Writer:
 
     # What the test calls.
 
-    def start(self) -> "Writer":
+    def start(self) -> Writer:
         """Connects and begins."""
         self._thread = threading.Thread(target=self._main, name="verified-writer", daemon=True)
         self._thread.start()

@@ -138,7 +138,7 @@ def contains(found, stored):
     if isinstance(stored, dict):
         return all(key in found and contains(found[key], value) for key, value in stored.items())
     if isinstance(stored, list):
-        return len(found) >= len(stored) and all(map(contains, found, stored))
+        return len(found) >= len(stored) and all(map(contains, found, stored, strict=False))
     return found == stored
 
 

@@ -57,7 +57,7 @@ class Machine:
         """Waits until the guest has done something more, and all that it has read was right."""
         wait_for_load(self.told)
 
-    def move_to(self, other: "Machine", by: Path) -> None:
+    def move_to(self, other: Machine, by: Path) -> None:
         """Migrates the guest, which goes on working meanwhile."""
         other.ask("migrate-incoming", uri=f"unix:{by}")
         self.ask("migrate", uri=f"unix:{by}")

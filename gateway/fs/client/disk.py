@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from gateway.errors import CopygateError
 from gateway.fs.data.backend import Bytes
@@ -21,7 +21,6 @@ from gateway.proto import fs_pb2 as pb
 
 log = logging.getLogger("gateway.fs")
 
-_T = TypeVar("_T")
 
 THREADS = 4
 CACHE_PATIENCE_S, QUEUE_PATIENCE_S = 3.0, 20.0
@@ -41,12 +40,12 @@ class _Threads:
         self._jobs: set[asyncio.Future[Any]] = set()
         self.overdue: set[asyncio.Future[Any]] = set()
 
-    def submit(self, work: Callable[[], _T]) -> asyncio.Future[_T]:
+    def submit[T](self, work: Callable[[], T]) -> asyncio.Future[T]:
         self._jobs.add(job := asyncio.create_task(self._execute(work)))
         job.add_done_callback(self._end)
         return job
 
-    async def result(self, job: asyncio.Future[_T]) -> _T:
+    async def result[T](self, job: asyncio.Future[T]) -> T:
         """Raises TimeoutError, and leaves the job running."""
         await asyncio.wait([job], timeout=self._patience_s)
         if not job.done():
@@ -54,13 +53,13 @@ class _Threads:
             raise TimeoutError(errno.ETIMEDOUT, "it does not respond")
         return job.result()
 
-    async def run(self, work: Callable[[], _T]) -> _T:
+    async def run[T](self, work: Callable[[], T]) -> T:
         """Raises TimeoutError at once while an earlier job is overdue."""
         if self.overdue:
             raise TimeoutError(errno.ETIMEDOUT, "it does not respond")
         return await self.result(self.submit(work))
 
-    async def _execute(self, work: Callable[[], _T]) -> _T:
+    async def _execute[T](self, work: Callable[[], T]) -> T:
         async with self._places:
             return await self._threads.run(work)
 

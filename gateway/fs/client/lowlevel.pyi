@@ -2,14 +2,14 @@
 """libfuse's low-level interface. All of it must be used from one thread."""
 
 from collections.abc import Callable, Iterable
-from typing import Any, TypeAlias
+from typing import Any
 
 IO_SIZE: int
 """The largest write request, and what programs are told to read and write at a time."""
 
-_Attributes: TypeAlias = tuple[int, ...]
+type _Attributes = tuple[int, ...]
 """Inode, mode, links, user, group, device, size, blocks, and atime, mtime and ctime in ns."""
-_Entry: TypeAlias = tuple[int, _Attributes, float, float]
+type _Entry = tuple[int, _Attributes, float, float]
 """Node, attributes, and the seconds for which the kernel may cache the attributes and the name."""
 
 class Request:

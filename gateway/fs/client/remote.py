@@ -9,7 +9,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from gateway.errors import CopygateError, FencedError, NoSpaceError, NotFoundError
 from gateway.fs.data import retries
@@ -24,7 +24,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("gateway.fs")
 
-_T = TypeVar("_T")
 
 GRACE_S = 4.0
 """Passing errors become a problem when a request has met them for so long."""
@@ -55,7 +54,7 @@ class _Threaded:
         self._reopening = asyncio.Lock()
         self._run = Threads().run
 
-    async def _use(self, work: Callable[[Backend], _T]) -> _T:
+    async def _use[T](self, work: Callable[[Backend], T]) -> T:
         """A handle that has lost its volume fails for good, so the next attempt gets a new one."""
         backend = self._backend
         try:
@@ -174,9 +173,9 @@ class Remote:
         """Closes the back end."""
         await self._place.close()
 
-    async def run(
-        self, kind: Kind, attempt: Callable[[], Awaitable[_T]], size: int | None = 0
-    ) -> _T:
+    async def run[T](
+        self, kind: Kind, attempt: Callable[[], Awaitable[T]], size: int | None = 0
+    ) -> T:
         """As `Retries.run`, without end."""
         request, failed_s, is_answered = object(), None, True
         timer: asyncio.TimerHandle | None = None

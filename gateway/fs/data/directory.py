@@ -18,7 +18,6 @@ import threading
 import weakref
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import TypeVar
 
 from gateway.errors import (
     AccessError,
@@ -33,8 +32,6 @@ from gateway.fs.data.store import MARKER, wrong_place
 from gateway.fs.data.threads import Threads
 from gateway.fs.layout import Span
 from gateway.proto import fs_pb2 as pb
-
-_T = TypeVar("_T")
 
 _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY
 _PART = re.compile(r".*#\d+")
@@ -160,8 +157,8 @@ class Directory:
         if pin is not None:
             pin.close()
 
-    async def _run(self, action: str, name: str, work: Callable[[int], _T]) -> _T:
-        def run() -> _T:
+    async def _run[T](self, action: str, name: str, work: Callable[[int], T]) -> T:
+        def run() -> T:
             with self._explained(action, name), _closing(self._open()) as root:
                 return work(root)
 

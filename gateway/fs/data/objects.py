@@ -10,7 +10,6 @@ import secrets
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
-from typing import TypeVar
 
 from gateway.backup import location
 from gateway.backup.s3 import FIRST_PATIENCE, PATIENCE
@@ -37,8 +36,6 @@ from gateway.fs.data.retries import Kind, Retries
 from gateway.fs.data.store import MARKER, Store, wrong_place
 from gateway.fs.layout import BUNDLE, Span
 from gateway.proto import fs_pb2 as pb
-
-_T = TypeVar("_T")
 
 LISTED_BUNDLES_MAX = 8
 CONFIRMED_S = 1.0
@@ -302,14 +299,14 @@ class ObjectBackend:
             with contextlib.suppress(CopygateError):
                 loop.wait(self.objects.ownership.close())
 
-    def run(
+    def run[T](
         self,
         kind: Kind,
-        attempt: Callable[[], Awaitable[_T]],
+        attempt: Callable[[], Awaitable[T]],
         size: int | None = 0,
         *,
         is_first: bool = False,
-    ) -> _T:
+    ) -> T:
         """As `Retries.run`. `is_first`: the address may be wrong, so this gives up sooner."""
         deadline_s = time.monotonic() + (FIRST_PATIENCE if is_first else PATIENCE).total_seconds()
 

@@ -8,14 +8,11 @@ import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
-from typing import TypeVar
 
 from gateway.daemon.backoff import Backoff
 from gateway.errors import CopygateError, NoSpaceError, UnavailableError
 from gateway.fs.data.backend import DamagedError, PassingError, TakenError, ThrottledError
 from gateway.fs.layout import Span
-
-_T = TypeVar("_T")
 
 SMALL = 256 << 10
 """Requests of up to so many bytes never queue behind larger ones."""
@@ -117,14 +114,14 @@ class Retries:
         }
         self._answered_s = -math.inf
 
-    async def run(
+    async def run[T](
         self,
         kind: Kind,
-        attempt: Callable[[], Awaitable[_T]],
+        attempt: Callable[[], Awaitable[T]],
         size: int | None,
         on_failure: Callable[[CopygateError], None],
         on_stuck: Callable[[CopygateError], None] = lambda _: None,
-    ) -> _T:
+    ) -> T:
         """Repeats until the store gives an answer about the data, or `on_failure` raises.
 
         An attempt transfers `size` bytes. None: it has many requests, and limits their time itself.
@@ -172,15 +169,15 @@ class Retries:
             await asyncio.sleep(pauses[how].take())
 
 
-async def _outlasting(
+async def _outlasting[T](
     lane: _Lane,
-    attempt: Callable[[], Awaitable[_T]],
+    attempt: Callable[[], Awaitable[T]],
     stuck_s: float | None,
     on_stuck: Callable[[], None],
-) -> _T:
+) -> T:
     """An attempt in a thread goes on after a cancellation, and keeps its slot."""
 
-    def finish(done: asyncio.Future[_T]) -> None:
+    def finish(done: asyncio.Future[T]) -> None:
         lane.leave()
         if not done.cancelled():
             done.exception()

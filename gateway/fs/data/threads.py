@@ -7,10 +7,7 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import Future
 from functools import partial
-from typing import Any, ParamSpec, TypeVar
-
-_P = ParamSpec("_P")
-_T = TypeVar("_T")
+from typing import Any
 
 IDLE_S = 10.0
 BRIEF_S = 3.0
@@ -23,11 +20,11 @@ class Threads:
         self._calls: queue.SimpleQueue[tuple[Future[Any], Callable[[], Any]]] = queue.SimpleQueue()
         self._idle = threading.Semaphore(0)
 
-    async def run(self, work: Callable[_P, _T], *args: _P.args, **options: _P.kwargs) -> _T:
+    async def run[**P, T](self, work: Callable[P, T], *args: P.args, **options: P.kwargs) -> T:
         """If this is cancelled, the call goes on."""
         if not self._idle.acquire(blocking=False):
             threading.Thread(target=self._serve, name="fs-data", daemon=True).start()
-        future: Future[_T] = Future()
+        future: Future[T] = Future()
         self._calls.put((future, partial(work, *args, **options)))
         return await asyncio.wrap_future(future)
 
@@ -41,14 +38,14 @@ class Threads:
                     return
 
 
-def call_briefly(work: Callable[[], _T]) -> _T:
+def call_briefly[T](work: Callable[[], T]) -> T:
     """Raises TimeoutError after BRIEF_S, and leaves the call behind."""
-    future: Future[_T] = Future()
+    future: Future[T] = Future()
     threading.Thread(target=_call, args=(future, work), daemon=True).start()
     return future.result(BRIEF_S)
 
 
-def _call(future: Future[_T], work: Callable[[], _T]) -> None:
+def _call[T](future: Future[T], work: Callable[[], T]) -> None:
     if future.set_running_or_notify_cancel():
         try:
             future.set_result(work())

@@ -6,7 +6,6 @@ import logging
 import time
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TypeVar
 
 from gateway.base.session import Session
 from gateway.errors import CopygateError, NotFoundError
@@ -25,7 +24,6 @@ from gateway.proto import fs_pb2 as pb
 
 log = logging.getLogger("gateway.fs")
 
-_T = TypeVar("_T")
 
 TICK_S = 0.5
 STEPS_MAX = 200
@@ -111,8 +109,8 @@ class Collector:
                 log.error("cannot %s %s: %s", what, name, error)
             self._problems[name, what] = str(error)
 
-    async def _run(self, name: str, work: Callable[[Tree], _T]) -> _T:
-        def transaction(txn: Transaction) -> _T:
+    async def _run[T](self, name: str, work: Callable[[Tree], T]) -> T:
+        def transaction(txn: Transaction) -> T:
             tree = Tree(txn, systems.find(txn, name))
             result = work(tree)
             tree.finish()

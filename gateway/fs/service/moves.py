@@ -12,7 +12,6 @@ import secrets
 import time
 from collections.abc import Iterator
 from functools import partial
-from typing import TypeAlias
 
 from gateway.base.session import Session
 from gateway.errors import CopygateError, UnavailableError
@@ -33,7 +32,7 @@ SILENCE_S = 15.0
 ASK_S = 10.0
 TICK_S = 0.5
 
-_Phase: TypeAlias = pb.Move.Phase.ValueType
+type _Phase = pb.Move.Phase.ValueType
 
 
 class _OtherStoreError(UnavailableError):

@@ -11,7 +11,7 @@ import secrets
 import time
 from collections.abc import Callable, Mapping
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 from uuid import UUID
 
 from gateway.mds.config import MdsConfig
@@ -30,8 +30,6 @@ from gateway.mds.volumes import holes, leases, provisioned, rules
 from gateway.mds.volumes.activity import ActivityLog
 from gateway.mds.volumes.file_services import FileServices
 from gateway.mds.volumes.full_links import FullLinks
-
-T = TypeVar("T")
 
 HEARTBEATS_PER_S = 200
 """Of all chunkservers: if there are many, each reports less often. News they tell at once."""
@@ -176,7 +174,7 @@ class Context:
             self.age.settle(self.now_ms())
         self.age.check()
 
-    async def run(self, function: Callable[[Transaction], T]) -> T:
+    async def run[T](self, function: Callable[[Transaction], T]) -> T:
         """A transaction of a store that may be used. Raises NotFitError."""
         await self.fit()
 
@@ -186,7 +184,7 @@ class Context:
 
         return await self.store.run(transaction)
 
-    async def run_bulk(self, function: Callable[[Transaction], T]) -> T:
+    async def run_bulk[T](self, function: Callable[[Transaction], T]) -> T:
         """As Store.run, for a call of gate.BULK. If that is cancelled before its turn, the
         transaction does not run."""
         async with self._bulk:

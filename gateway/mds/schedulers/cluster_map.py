@@ -9,12 +9,9 @@ import enum
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 from gateway.mds.copysets.disks import Chunkserver, Disks, Replica
 from gateway.mds.copysets.pool import POOL_ID
-
-K = TypeVar("K")
 
 _ROUNDING = 1e-6
 
@@ -186,7 +183,7 @@ def whole_loads(
     return found
 
 
-def _round(shares: Mapping[K, float], total: int | None = None) -> dict[K, int]:
+def _round[K](shares: Mapping[K, float], total: int | None = None) -> dict[K, int]:
     """Whole numbers that add up to ``total``, or to the sum; the largest remainders go up."""
     whole = {key: int(share + _ROUNDING) for key, share in shares.items()}
     left = (round(sum(shares.values())) if total is None else total) - sum(whole.values())

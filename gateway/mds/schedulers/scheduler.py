@@ -17,7 +17,7 @@ from copy import copy
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import islice
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from gateway.errors import NoSpaceError, StorageError
 from gateway.mds.copysets import changes, copysets, pool, replica_count, survey
@@ -38,7 +38,6 @@ from gateway.proto import store_pb2 as st
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 STEP = 24
 """Changes that begin in one transaction, each of which writes up to four keys."""
@@ -63,7 +62,7 @@ _Planned = tuple[Move, tuple[int, ...]]
 class Run(Protocol):
     """Runs a transaction."""
 
-    def __call__(self, function: Callable[[Transaction], T], /) -> Awaitable[T]: ...
+    def __call__[T](self, function: Callable[[Transaction], T], /) -> Awaitable[T]: ...
 
 
 @dataclass(slots=True)

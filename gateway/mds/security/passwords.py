@@ -11,7 +11,6 @@ import secrets
 import unicodedata
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import TypeVar
 
 import argon2
 
@@ -21,8 +20,6 @@ from gateway.mds.store import Space, Transaction, parse, put_record
 from gateway.mds.store.refusal import DeniedError
 from gateway.proto.web_pb2 import LoginRecord
 from gateway.rpc.endpoint import host_of
-
-T = TypeVar("T")
 
 UNSECURED_NAME = "admin"
 """The name to log in with while the cluster has no users."""
@@ -158,7 +155,7 @@ class Verifier:
         if self._waiting >= WAITING_MAX:
             raise logins.PasswordError(logins.TOO_MANY_ATTEMPTS, user)
 
-    async def _run(self, work: Callable[[], T]) -> T:
+    async def _run[T](self, work: Callable[[], T]) -> T:
         self._waiting += 1
         try:
             return await asyncio.get_running_loop().run_in_executor(self._thread, work)

@@ -8,7 +8,7 @@ the chunkservers may need new identities before they can report.
 import errno
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from google.protobuf.message import Message
 
@@ -28,7 +28,6 @@ from gateway.proto import security_pb2 as sec
 from gateway.rpc import frame
 from gateway.rpc.service import Handler, Method, Peer, Reply, RpcError, methods_of
 
-T = TypeVar("T")
 _Answer = Callable[[Any, Peer], Awaitable[Message]]
 _WIRE_CODES = {"UNAUTHENTICATED": frame.ERPCAUTH, "ALREADY_EXISTS": errno.EEXIST}
 _OPEN_TO_PLAIN = {"GetSecurity", "ListUsers", "FetchAuthority", "Reissue"}
@@ -107,7 +106,7 @@ class SecurityService:
 
         return answer
 
-    async def _change(self, function: Callable[[Transaction], T]) -> T:
+    async def _change[T](self, function: Callable[[Transaction], T]) -> T:
         """Not for a renewal, with which a revoked identity would outlast a recovery."""
 
         def transaction(txn: Transaction) -> T:

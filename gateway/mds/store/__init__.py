@@ -10,16 +10,13 @@ What is read raises DamagedRecordError (gateway/mds/store/seal.py) if it is not 
 
 import enum
 from collections.abc import Callable, Iterator, Mapping
-from typing import TYPE_CHECKING, Protocol, TypeVar
+from typing import TYPE_CHECKING, Protocol
 
 from google.protobuf.message import Message
 
 if TYPE_CHECKING:
     from gateway.mds.store.history import History
     from gateway.mds.store.seal import Damage
-
-T = TypeVar("T")
-M = TypeVar("M", bound=Message)
 
 
 class Space(enum.IntEnum):
@@ -131,12 +128,12 @@ class Store(Protocol):
     @property
     def history(self) -> History: ...
 
-    async def run(self, function: Callable[[Transaction], T]) -> T:
+    async def run[T](self, function: Callable[[Transaction], T]) -> T:
         """Runs a transaction; durable when it returns. Raises what the function raises, or
         StorageError."""
         ...
 
-    async def read(self, function: Callable[[Transaction], T]) -> T:
+    async def read[T](self, function: Callable[[Transaction], T]) -> T:
         """As `run` for a short function that only reads. It sees the last commit."""
         ...
 
@@ -182,12 +179,12 @@ def next_ids(txn: Transaction, counter: str, count: int = 1, first: int = 1) -> 
     return range(start, start + count)
 
 
-def get_record(txn: Transaction, space: Space, key: bytes, kind: type[M]) -> M | None:
+def get_record[M: Message](txn: Transaction, space: Space, key: bytes, kind: type[M]) -> M | None:
     value = txn.get(space, key)
     return parse(kind, value) if value is not None else None
 
 
-def parse(kind: type[M], value: bytes) -> M:
+def parse[M: Message](kind: type[M], value: bytes) -> M:
     record = kind()
     record.ParseFromString(value)
     return record

@@ -16,7 +16,6 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from gateway.errors import AccessError, ConfigError, CopygateError, StorageError, UnavailableError
 from gateway.mds.store import Listener, Space, Transaction, guard, seal
@@ -30,7 +29,6 @@ from gateway.rpc.etcd import CompactedError, EtcdClient
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 PAUSE_S = 0.1
 REFUSED_PAUSE_S = 0.5
@@ -246,7 +244,7 @@ class Follower:
 
     # On the view's thread
 
-    async def _do(self, work: Callable[[], T]) -> T:
+    async def _do[T](self, work: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._worker, work)
 
     def _origin(self) -> Origin:

@@ -19,7 +19,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from time import perf_counter
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from gateway.daemon.folder import hold
 from gateway.errors import StorageError
@@ -33,7 +33,6 @@ from gateway.mds.store.view import ViewTransaction, open_reader
 
 log = logging.getLogger(__name__)
 
-T = TypeVar("T")
 
 BATCH_MAX = 128
 
@@ -136,7 +135,7 @@ class SqliteStore:
     def _on(self, view: ViewTransaction) -> seal.SealedTransaction:
         return seal.SealedTransaction(view, self.damage)
 
-    async def run(self, function: Callable[[Transaction], T]) -> T:
+    async def run[T](self, function: Callable[[Transaction], T]) -> T:
         """See Store.run."""
         if self._closed:  # the request has outlived the term, and its client must ask elsewhere
             raise NotLeaderError(in_doubt=True)
@@ -146,7 +145,7 @@ class SqliteStore:
         # A caller that gives up does not undo the transaction: it may be done already.
         return await future
 
-    async def read(self, function: Callable[[Transaction], T]) -> T:
+    async def read[T](self, function: Callable[[Transaction], T]) -> T:
         """As `run` for a short function that only reads, and faster: it runs in the caller's thread
         on the last commit. `run` deals with every failure, and with a record that needs repair."""
         if not self._closed and self.failure is None:

@@ -4,7 +4,6 @@
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import TypeVar
 
 import grpc.aio
 from cryptography import x509
@@ -19,8 +18,6 @@ from gateway.rpc.grpc_errors import cause
 from gateway.security import certificates
 from gateway.setup.layout import ETCD_CA, ETCD_PEM
 from gateway.setup.model import SERVERS, Cluster, Secrets, Server
-
-M = TypeVar("M", bound=Message)
 
 LIFETIME = timedelta(days=3 * 365)
 RENEW_AFTER = timedelta(days=365)
@@ -110,7 +107,7 @@ def list_members(through: Sequence[Server]) -> list[et.Member]:
     return list(call(through, "Cluster/MemberList", request, et.MemberListResponse).members)
 
 
-def call(
+def call[M: Message](
     servers: Sequence[Server],
     method: str,
     request: Message,

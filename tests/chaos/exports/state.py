@@ -44,7 +44,7 @@ class Volume:
     block_size: int = 512
     source: int | None = None  # of a snapshot or a clone
     nbd: bool = False  # a live NBD client is the writer
-    last_export: "Target | None" = None
+    last_export: Target | None = None
     epoch: int = 0  # advances whenever another gateway may become active
     taken_by: tuple[str, int] | None = None  # the gateway's name and run, in this epoch
 

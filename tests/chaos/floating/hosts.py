@@ -36,7 +36,7 @@ class Qemu:
         self._stopping = False
 
     @contextlib.asynccontextmanager
-    async def running(self) -> AsyncIterator["Qemu"]:
+    async def running(self) -> AsyncIterator[Qemu]:
         pipe = asyncio.subprocess.PIPE
         argv = ["qemu-io", "--format=raw", "--cache=none", self._url]
         self._process = await asyncio.create_subprocess_exec(

@@ -29,7 +29,7 @@ class _Sweep:
         self._rounds = 0
 
     @contextlib.asynccontextmanager
-    async def running(self) -> AsyncIterator["_Sweep"]:
+    async def running(self) -> AsyncIterator[_Sweep]:
         async with asyncio.TaskGroup() as tasks:
             task = tasks.create_task(self._work())
             await self.progress()

@@ -86,7 +86,7 @@ def _written_prefix(blocks, tags):
 class Window:
     """A period in the history of a volume."""
 
-    history: "History"
+    history: History
     size: int
     began: float = field(default_factory=now)
     ended: float = math.inf

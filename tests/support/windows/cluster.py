@@ -105,7 +105,7 @@ class Node:
             yield
             stop.set()
 
-    async def challenge(self, defender: "Node | None" = None) -> bool:
+    async def challenge(self, defender: Node | None = None) -> bool:
         """Returns whether this node now owns the disk.
 
         With `defender`, the challenger also waits for a whole round of that node's defence.

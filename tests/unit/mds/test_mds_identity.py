@@ -26,7 +26,7 @@ class Folder:
         self.position = 0
         self.place = "a place"
 
-    def copy(self, place: str = ELSEWHERE) -> "Folder":
+    def copy(self, place: str = ELSEWHERE) -> Folder:
         other = Folder(self.mds, self.number)
         vars(other).update(vars(self) | {"starts": list(self.starts), "place": place})
         return other
