@@ -11,6 +11,8 @@ import signal
 import sys
 from typing import Any, NoReturn
 
+lazy import cffi
+
 CONNECT_TIMEOUT_S = 15
 TIMEOUT_S = 60
 """Longer than Ceph takes to replace a silent OSD. SIGALRM then ends the process."""
@@ -69,8 +71,6 @@ def _check(step: str, result: int) -> int:
 
 def _load() -> tuple[Any, Any]:
     """Returns cffi's interface and the library."""
-    import cffi  # noqa: PLC0415 - the parent process imports this module only for its constants
-
     ffi = cffi.FFI()
     ffi.cdef(TYPES + FUNCTIONS)
     try:

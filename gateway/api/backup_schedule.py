@@ -8,7 +8,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
 from pathlib import Path
-from typing import TYPE_CHECKING
+lazy from datetime import datetime
+lazy from threading import Event
 
 from gateway import cancellation
 from gateway.api.backups import STREAMS, Backups
@@ -29,13 +30,10 @@ from gateway.volumes.jobs import JobLog, backup_target
 from gateway.volumes.names import MARK, volume_path
 from gateway.volumes.namespace import walk
 from gateway.volumes.retention import parse_keep
-
-if TYPE_CHECKING:
-    from datetime import datetime
-    from threading import Event
-
-    from gateway.base.session import Session
-    from gateway.records import Volume
+lazy from gateway.backup.operations.metrics import MetricsFile
+lazy from gateway.base.session import Session
+lazy from gateway.records import Volume
+lazy from gateway.transfer.replication import FOLDER
 
 MAX_AGE = "36h"
 _INTERVAL_S = 3600
@@ -139,8 +137,6 @@ def _named_groups(job: BackupJob) -> list[tuple[str, ...]]:
 
 class _Run:
     def __init__(self, session: Session, job: BackupJob, monitor: Monitor) -> None:
-        from gateway.backup.operations.metrics import MetricsFile  # noqa: PLC0415 - slow import
-
         self._groups = _named_groups(job)
         job = replace(job, exclude=tuple(job.exclude))
         self._session, self._job, self._monitor = session, job, monitor
@@ -234,8 +230,6 @@ class _Run:
         }
 
     def _is_excluded(self, path: str) -> bool:
-        from gateway.transfer.replication import FOLDER  # noqa: PLC0415 - slow import
-
         omitted = [FOLDER, *(volume_path(pattern).rstrip("/") for pattern in self._job.exclude)]
         return any(fnmatchcase(path, p) or fnmatchcase(path, f"{p}/*") for p in omitted)
 

@@ -5,11 +5,10 @@ Each operation has a module of its own. They are imported on first use, because 
 object stores and encryption are large.
 """
 
-# ruff: noqa: PLC0415
-
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING
+lazy from collections.abc import Sequence
+lazy from threading import Event
 
 from gateway import cancellation
 from gateway.api.backup_restoring import STREAMS, STREAMS_MAX, Restoring, check_start
@@ -35,13 +34,10 @@ from gateway.volume_rules import Operation
 from gateway.volumes import namespace, permission
 from gateway.volumes.names import MARK, listed, volume_path
 from gateway.volumes.retention import parse_keep
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from threading import Event
-
-    from gateway.backup.operations.create import Job
-    from gateway.base.session import Session
+lazy from gateway.backup.operations.create import Job
+lazy from gateway.backup.operations.prune import Policy, prune
+lazy from gateway.backup.operations.verify import verify
+lazy from gateway.base.session import Session
 
 __all__ = ["DAY_S", "RATE_MIN", "STREAMS", "STREAMS_MAX", "Backups"]
 
@@ -153,8 +149,6 @@ class Backups(Restoring):
         `deep` also reads all data and compares the checksums. Damage does not raise an error: test
         `ok` in the result. It is recorded at the target, so that new backups do not inherit it.
         """
-        from gateway.backup.operations.verify import verify
-
         monitor = Monitor(progress, cancel)
         check_start(streams, monitor)
         return verify(self._repository(), name, deep=deep, streams=streams, monitor=monitor)
@@ -188,8 +182,6 @@ class Backups(Restoring):
         volume is unknown, and InvalidArgumentError if a volume name is ambiguous; nothing is
         deleted then.
         """
-        from gateway.backup.operations.prune import Policy, prune
-
         if keep_last is not None and keep_last < 1:
             raise InvalidArgumentError(f"--keep-last must be at least 1, not {keep_last}")
         names = None if volumes is None else listed(volumes)
@@ -226,8 +218,6 @@ class Backups(Restoring):
     def _job(
         self, names: Sequence[str], streams: int, rate: int | str, full: bool, monitor: Monitor
     ) -> Job:
-        from gateway.backup.operations.create import Job
-
         limit = parse_size(str(rate))
         if 0 < limit < RATE_MIN:
             raise InvalidArgumentError(

@@ -3,7 +3,6 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
 from gateway.api.export_state import find_export
 from gateway.base.results import json_key
@@ -12,9 +11,7 @@ from gateway.errors import InvalidArgumentError
 from gateway.iscsi import connect_script as scripts
 from gateway.iscsi.export_records import list_exports
 from gateway.volumes import namespace
-
-if TYPE_CHECKING:
-    from gateway.iscsi.connect_script import Connection
+lazy from gateway.iscsi.connect_script import Connection
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,7 +9,7 @@ import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import IO, TYPE_CHECKING
+from typing import IO
 
 from gateway import cancellation
 from gateway.backup.operations.results import LostRange
@@ -33,10 +33,11 @@ from gateway.volumes.names import MARK, volume_path
 from gateway.volumes.salvage import Salvage, is_damage
 from gateway.volumes.space import DEFAULT_POOL
 from gateway.volumes.writing import open_for_writing, refuse_in_use, refuse_read_only
-
-if TYPE_CHECKING:
-    from gateway import core
-    from gateway.records import Volume
+lazy from gateway import core
+lazy from gateway.backup.layout import union
+lazy from gateway.backup.operations import volume_pools
+lazy from gateway.images.source import check_source, open_source
+lazy from gateway.records import Volume
 
 type ImageFile = str | os.PathLike[str] | IO[bytes]
 
@@ -105,8 +106,6 @@ class Images:
 
         Raises InvalidArgumentError if the image is damaged, incomplete or of an unsupported format.
         """
-        from gateway.images.source import check_source, open_source  # noqa: PLC0415 - slow import
-
         monitor = Monitor(progress, cancel, notice)
         wanted = formats.parse(format, formats.READABLE) if format else None
         file, name = _file_and_name(image)
@@ -192,8 +191,6 @@ class _Import:
 
     def check_volume(self, *, overwrite: bool, if_id: int | None) -> Volume | None:
         """Returns the volume if it exists and may be overwritten."""
-        from gateway.backup.operations import volume_pools  # noqa: PLC0415 - slow import
-
         if MARK in self.path:
             raise InvalidArgumentError(
                 f"cannot import into a snapshot: a volume name must not contain {MARK}",
@@ -423,8 +420,6 @@ def _advising_salvage() -> Iterator[None]:
 
 
 def _lost(salvage: Salvage) -> tuple[LostRange, ...]:
-    from gateway.backup.layout import union  # noqa: PLC0415 - slow import
-
     return tuple(LostRange(*one) for one in union(salvage.lost))
 
 

@@ -11,7 +11,6 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from google.protobuf.message import Message
 
@@ -38,10 +37,8 @@ from gateway.rpc.endpoint import Endpoint, parse_endpoint
 from gateway.security import certificates, directory, identity
 from gateway.security.identity import Identity
 from gateway.volumes.names import listed
-
-if TYPE_CHECKING:
-    from gateway.client.security import SecurityClient
-
+lazy from gateway.base import renewal
+lazy from gateway.client.security import SecurityClient
 
 TOKEN_LIFETIME_S = 3600
 _UINT32_MAX = (1 << 32) - 1
@@ -120,8 +117,6 @@ def as_uint32(value: int) -> int:
 
 def call[M: Message](session: Session, method: str, request: Message, kind: type[M]) -> M:
     """Calls the MDS's SecurityService with the session's identity."""
-    from gateway.base import renewal  # noqa: PLC0415 - imports gRPC
-
     if session.login is not None:
         name = f"/copygate.SecurityService/{method}"
         response: M = wait(session.client.send(name, request, kind))[0]
@@ -138,8 +133,6 @@ def call[M: Message](session: Session, method: str, request: Message, kind: type
 def _with_client[T](
     address: str, caller: Identity | None, work: Callable[[SecurityClient], Awaitable[T]]
 ) -> T:
-    from gateway.client.security import SecurityClient  # noqa: PLC0415 - imports gRPC
-
     async def run() -> T:
         async with SecurityClient(address, caller) as client:
             return await work(client)
@@ -149,8 +142,6 @@ def _with_client[T](
 
 def renew(session: Session, own: Identity) -> LocalIdentity:
     """Renews an identity now. Through the MDS's Unix socket this also works after its expiry."""
-    from gateway.base import renewal  # noqa: PLC0415 - imports gRPC
-
     directory.prepare(own.directory)
     _with_client(
         session.grpc_address, own, partial(renewal.renew, own, wait_s=directory.LOCK_WAIT_S)
@@ -160,8 +151,6 @@ def renew(session: Session, own: Identity) -> LocalIdentity:
 
 def take_authority(own: Identity, authority: bytes) -> None:
     """Stores a renewed authority, if the directory is writable. Otherwise a renewal brings it."""
-    from gateway.base import renewal  # noqa: PLC0415 - imports gRPC
-
     with contextlib.suppress(BusyError, OSError):
         wait(renewal.store(own, own.read(), authority, None))
 

@@ -3,16 +3,14 @@
 
 import threading
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from gateway import cancellation
 from gateway.base.progress import Monitor, NoticeCallback
 from gateway.base.session import Session
 from gateway.errors import CopygateError
-
-if TYPE_CHECKING:
-    from gateway.api.join import Token
-    from gateway.api.users import UserInfo
+lazy from gateway.api.join import Token
+lazy from gateway.api.security import Security
+lazy from gateway.api.users import UserInfo, Users
 
 POLL_S = 0.5
 SHOWN = 8
@@ -95,9 +93,6 @@ def recover_metadata(
 
 
 def _access(session: Session) -> tuple[tuple[UserInfo, ...], tuple[Token, ...]]:
-    from gateway.api.security import Security  # noqa: PLC0415 - imports cryptography
-    from gateway.api.users import Users  # noqa: PLC0415
-
     try:
         active = tuple(user for user in Users(session).list() if user.state == "active")
     except CopygateError:  # no authority, or an earlier release

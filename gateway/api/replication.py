@@ -41,6 +41,7 @@ from gateway.volumes.jobs import JobLog
 from gateway.volumes.names import MARK, volume_path
 from gateway.volumes.namespace import walk
 from gateway.volumes.retention import parse_keep
+lazy from gateway.mds.volumes.schedule import KEEP_MAX
 
 
 @dataclass(frozen=True, slots=True)
@@ -252,8 +253,6 @@ def _check_shared_identity(other: Session, path: str) -> None:
 
 def keep_rules(keep: str | None, every_s: int | None = None) -> list[SnapshotSchedule.Keep]:
     """Parses the retention of a replica. Raises InvalidArgumentError if it keeps too many."""
-    from gateway.mds.volumes.schedule import KEEP_MAX  # noqa: PLC0415 - imports much of the MDS
-
     rules = parse_keep(keep, every_s) if keep and keep != "none" else []
     if (count := sum(rule.count for rule in rules)) > KEEP_MAX:
         raise InvalidArgumentError(f"at most {KEEP_MAX} snapshots can be kept, not {count}")

@@ -7,7 +7,6 @@ import uuid
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import TYPE_CHECKING
 
 from gateway import cancellation
 from gateway.backup.layout import union
@@ -26,9 +25,7 @@ from gateway.volumes.names import MARK, volume_path
 from gateway.volumes.namespace import DEPTH_MAX
 from gateway.volumes.retention import parse_keep
 from gateway.volumes.usage import held_alone
-
-if TYPE_CHECKING:
-    from gateway.client.mds import SnapshotPage
+lazy from gateway.client.mds import SnapshotPage
 
 
 @dataclass(frozen=True)

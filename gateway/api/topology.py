@@ -68,8 +68,6 @@ def apply(
 
 def parse(text: str) -> Topology:
     """What a file declares. Raises ConfigError for anything that is not known."""
-    from gateway.proto.cluster_pb2 import Topology  # noqa: PLC0415
-
     try:
         tables = tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:

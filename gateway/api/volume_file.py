@@ -5,14 +5,10 @@ import errno
 import io
 import operator
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
+lazy from collections.abc import Buffer
 
 from gateway.errors import NoSpaceError
-
-if TYPE_CHECKING:
-    from collections.abc import Buffer
-
-    from gateway.core import Volume
+lazy from gateway.core import Volume
 
 REQUEST_MAX = 32 << 20
 """Bytes per call of the IO core. Each call has its own deadline and cannot be interrupted."""

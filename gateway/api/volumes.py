@@ -34,6 +34,7 @@ from gateway.volumes.names import MARK, volume_path
 from gateway.volumes.namespace import walk
 from gateway.volumes.usage import used_bytes
 from gateway.volumes.writing import open_for_writing
+lazy from gateway.transfer.move import Move, cancel
 
 OVERCOMMIT_MAX = 20
 
@@ -386,8 +387,6 @@ class Volumes:
         After a failure or cancellation the volume is unchanged, and the same call resumes. Raises
         BusyError if clones depend on the volume, and NoSpaceError if it does not fit the pool.
         """
-        from gateway.transfer.move import Move  # noqa: PLC0415 - slow import
-
         if not pool:
             raise InvalidArgumentError("the name of the pool is empty")
         monitor, limit = Monitor(progress, cancel, notice), parse_size(str(rate or 0))
@@ -396,8 +395,6 @@ class Volumes:
 
     def cancel_move(self, name: str) -> VolumeInfo:
         """Gives up a move and frees the space that it uses. Does nothing if there is no move."""
-        from gateway.transfer.move import cancel  # noqa: PLC0415 - slow import
-
         cancel(self._session, volume_path(name))
         return self.get(name)
 

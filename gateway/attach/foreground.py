@@ -19,6 +19,10 @@ from gateway.daemon.folder import hold
 from gateway.daemon.lifecycle import take_notify_socket, tell_ready, unblock_stop_signals
 from gateway.errors import BusyError, CopygateError
 from gateway.security import identity as identities
+lazy from gateway.attach.serve import Served, serve
+lazy from gateway.attach.ublk import Driver
+lazy from gateway.attach.ublk_server import set_log
+lazy from gateway.base.renewal import keep_renewed
 
 log = logging.getLogger("gateway.attach")
 
@@ -44,10 +48,6 @@ def run(session: Session, request: Request, on_ready: Callable[[Attached], None]
 
 
 def _serve_ublk(session: Session, request: Request, on_ready: Callable[[Attached], None]) -> None:
-    from gateway.attach.serve import Served, serve  # noqa: PLC0415 - the core's libraries
-    from gateway.attach.ublk import Driver  # noqa: PLC0415
-    from gateway.attach.ublk_server import set_log  # noqa: PLC0415
-
     driver = Driver()
     existing = request.device
     if existing is not None:
@@ -73,8 +73,6 @@ def _renew_in_background(session: Session, identity: identities.Identity | None)
     """A device can stay attached for longer than a certificate is valid."""
     if identity is None:
         return
-    from gateway.base.renewal import keep_renewed  # noqa: PLC0415 - imports gRPC
-
     try:
         renewal = keep_renewed(identity, session.grpc_address)
     except CopygateError as error:

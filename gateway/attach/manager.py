@@ -27,6 +27,7 @@ from gateway.base.session import Session
 from gateway.errors import CopygateError
 from gateway.nbd.client import Connection
 from gateway.nbd.tls import Tls
+lazy from gateway.attach.ublk import Driver
 
 log = logging.getLogger("gateway.attach")
 
@@ -159,8 +160,6 @@ def _attach_with_tls(
 
 
 def _attach_by_ublk(session: Session, request: Request, monitor: Monitor) -> Device:
-    from gateway.attach.ublk import Driver  # noqa: PLC0415 - the core's libraries
-
     Driver()  # raises if this user or kernel cannot use ublk
     volume = request.volume
     if request.device is not None:
@@ -247,8 +246,6 @@ def _way_to_disconnect(device: Device) -> Iterator[Callable[[Device], None]]:
         with contextlib.closing(Kernel()) as kernel:
             yield kernel.disconnect
         return
-    from gateway.attach.ublk import Driver  # noqa: PLC0415 - the core's libraries
-
     driver = Driver()
 
     def disconnect(device: Device) -> None:

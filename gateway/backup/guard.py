@@ -10,7 +10,6 @@ import math
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from gateway.daemon.audit import AuditLog
 from gateway.errors import CopygateError
@@ -18,9 +17,7 @@ from gateway.rpc.frame import EINTERNAL, ERPCAUTH
 from gateway.rpc.service import Peer, RpcError
 from gateway.security import scope
 from gateway.security.identity import Identity, plain_roles
-
-if TYPE_CHECKING:
-    from gateway.proto.security_pb2 import UserRecord
+lazy from gateway.proto.security_pb2 import UserRecord
 
 log = logging.getLogger(__name__)
 

@@ -5,16 +5,13 @@ from collections import defaultdict
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from gateway.backup.hold import REPEAT_S, held
 from gateway.backup.layout import Piece, Source
 from gateway.backup.repository import Backup, Repository
 from gateway.base.streams import parallel
 from gateway.errors import NotFoundError, StorageError
-
-if TYPE_CHECKING:
-    from gateway.core import Volume
+lazy from gateway.core import Volume
 
 __all__ = ["REPEAT_S", "Fault", "held", "restore", "verify"]
 

@@ -7,11 +7,12 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import asdict
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import obstore
 from obstore.exceptions import BaseError
 from obstore.store import S3Store
+lazy from obstore.store import ObjectStore
 
 from gateway.backup import s3_errors
 from gateway.backup.location import parse_bucket
@@ -19,9 +20,6 @@ from gateway.backup.s3_settings import Settings
 from gateway.backup.store import Found
 from gateway.daemon.backoff import Backoff
 from gateway.errors import ConfigError, NotFoundError
-
-if TYPE_CHECKING:
-    from obstore.store import ObjectStore
 
 PATIENCE = timedelta(minutes=3)
 """A request is retried for so long if the store throttles, fails or cannot be reached."""

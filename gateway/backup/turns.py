@@ -11,12 +11,9 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
 from gateway import cancellation
-
-if TYPE_CHECKING:
-    from gateway.core import Volume
+lazy from gateway.core import Volume
 
 LOSS = 0.1
 """Part of their rate that clients may lose."""

@@ -9,7 +9,6 @@ import time
 from collections.abc import Callable, Iterator
 from dataclasses import asdict
 from queue import SimpleQueue
-from typing import TYPE_CHECKING
 
 from gateway.backup import layout
 from gateway.backup.layout import Part, Piece, Range
@@ -20,9 +19,7 @@ from gateway.base.progress import Monitor
 from gateway.base.streams import Rate, parallel
 from gateway.errors import AccessError, CopygateError, NotFoundError, StorageError
 from gateway.volumes import scanning
-
-if TYPE_CHECKING:
-    from gateway.core import Volume
+lazy from gateway.core import Volume
 
 log = logging.getLogger(__name__)
 

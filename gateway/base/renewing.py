@@ -15,6 +15,8 @@ from gateway.errors import CopygateError
 from gateway.rpc.endpoint import parse_endpoint
 from gateway.security import identity as identities
 from gateway.security.identity import Identity
+lazy from gateway.base import renewal
+lazy from gateway.daemon.run_folder import asked_mds
 
 log = logging.getLogger(__name__)
 
@@ -37,8 +39,6 @@ class Target:
 
     @property
     def grpc_address(self) -> str:
-        from gateway.daemon.run_folder import asked_mds  # noqa: PLC0415
-
         return self.mds_grpc or ",".join(
             str(parse_endpoint(text.strip(), "--mds").grpc_beside)
             for text in asked_mds(self.mds).split(",")
@@ -102,8 +102,6 @@ def repair(target: Target) -> None:
 def _run(target: Target, stopped: threading.Event) -> None:
     identity, pause_s, warned_s = None, FIRST_PAUSE_S, -math.inf
     while not stopped.wait(pause_s):
-        from gateway.base import renewal  # noqa: PLC0415 - imports gRPC
-
         try:
             identity = identity or identities.find(target.identity)
             assert identity is not None  # noqa: S101 - it is named
@@ -117,8 +115,6 @@ def _run(target: Target, stopped: threading.Event) -> None:
 
 
 def _renew_if_due(identity: Identity, target: Target, *, quiet: bool) -> bool:
-    from gateway.base import renewal  # noqa: PLC0415 - imports gRPC
-
     address = target.grpc_address
     # A Unix socket may belong to another cluster than the default identity.
     quiet |= address.startswith("unix:")

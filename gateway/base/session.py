@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Self
+from typing import Any, Self
 
 from gateway import forking
 from gateway.base import loop
@@ -16,12 +16,15 @@ from gateway.client._capabilities import Capability, learn
 from gateway.rpc.endpoint import parse_endpoint
 from gateway.rpc.sockets import accepts
 from gateway.textfile import PASSWORD_VARIABLE, read_secret
-
-if TYPE_CHECKING:
-    from gateway.client.mds import MdsClient
-    from gateway.core import Client
-    from gateway.proto.calls import Call
-    from gateway.proto.cluster_pb2 import ClusterStatusResponse
+lazy from gateway.base.core_client import RenewingClient
+lazy from gateway.base.renewal import renew_if_due
+lazy from gateway.client.mds import MdsClient
+lazy from gateway.core import Client
+lazy from gateway.daemon import run_folder
+lazy from gateway.daemon.run_folder import asked_mds
+lazy from gateway.proto.calls import Call
+lazy from gateway.proto.cluster_pb2 import ClusterStatusResponse
+lazy from gateway.proto.web_pb2 import AuthorizeIoRequest
 
 
 @dataclass
@@ -52,8 +55,6 @@ class Session:
     def mds(self) -> str:
         """Where the MDS serves the data path: what was given, else the cluster of this machine.
         Raises UnavailableError if there is none, InvalidArgumentError if there are several."""
-        from gateway.daemon.run_folder import asked_mds  # noqa: PLC0415
-
         self.given_mds = asked_mds(self.given_mds, self.identity, self.mds_grpc)
         return self.given_mds
 
@@ -143,8 +144,6 @@ class Session:
 
     def core(self, *, errors_only: bool = False) -> Client:
         """A new client of the IO core, which the caller closes."""
-        from gateway.base.core_client import RenewingClient  # noqa: PLC0415 - IO is rare
-
         if forking.is_grpc_inherited():
             forking.check_grpc()
         level = "error" if errors_only and self.core_log_level else self.core_log_level
@@ -158,8 +157,6 @@ class Session:
 
     def authorize_io(self, path: str, writable: bool, *, recheck: bool = False) -> None:
         """Raises AccessError unless the caller may open the volume."""
-        from gateway.proto.web_pb2 import AuthorizeIoRequest  # noqa: PLC0415 - slow import
-
         self.call(AuthorizeIoRequest(fileName=path, writable=writable, recheck=recheck))
 
     def close(self) -> None:
@@ -182,8 +179,6 @@ class Session:
 
     def _keep_named_address(self) -> None:
         """The former gRPC address does not mean the local cluster if --mds names another MDS."""
-        from gateway.daemon import run_folder  # noqa: PLC0415
-
         former, named = run_folder.FORMER_MDS, self.given_mds or "unix:"
         is_other = named != str(former) and not named.startswith("unix:")
         if is_other and self.mds_grpc == str(former.grpc_beside):
@@ -205,12 +200,8 @@ class Session:
 async def _open(
     address: str, owner: str, root_password: str | None, identity: str | None
 ) -> MdsClient:
-    from gateway.client.mds import MdsClient  # noqa: PLC0415 - imports gRPC
-
     client = MdsClient(address, owner=owner, root_password=root_password, identity=identity)
     if client.identity is not None:
-        from gateway.base.renewal import renew_if_due  # noqa: PLC0415
-
         # A Unix socket may belong to another cluster than the default identity.
         await renew_if_due(client.identity, address, quiet=address.startswith("unix:"))
     return client

@@ -7,16 +7,15 @@ import logging
 import os
 from collections.abc import Iterable
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from gateway.daemon import audit, background
 from gateway.errors import ConfigError, reason_of
 from gateway.security.identity import ANY, NONE, VARIABLE, Identity, find
-
-if TYPE_CHECKING:
-    from gateway.chunkserver.engine_api import Engine
-    from gateway.proto import cluster_pb2 as cl
-    from gateway.rpc.endpoint import Endpoint
+lazy from gateway.base import renewal
+lazy from gateway.base.renewal import keep_renewed
+lazy from gateway.chunkserver.engine_api import Engine
+lazy from gateway.proto import cluster_pb2 as cl
+lazy from gateway.rpc.endpoint import Endpoint
 
 log = logging.getLogger("gateway.chunkserver")
 
@@ -69,8 +68,6 @@ class Access:
 
     def start(self, mds_grpc: str) -> None:
         """Begins to renew the certificate and to write the audit log."""
-        from gateway.base.renewal import keep_renewed  # noqa: PLC0415 - imports gRPC
-
         self._uses_tls = not mds_grpc.startswith("unix:")
         self._tasks = [
             background.start(keep_renewed(self._identity, mds_grpc), "the certificate's renewal"),
@@ -79,8 +76,6 @@ class Access:
 
     async def usable(self) -> None:
         """After `start`, waits while the MDS would refuse the identity for its dates."""
-        from gateway.base import renewal  # noqa: PLC0415 - imports gRPC
-
         while self._uses_tls and renewal.awaits_repair(self._identity):  # noqa: ASYNC110 - files
             await asyncio.sleep(renewal.RETRY_S)
 

@@ -9,12 +9,9 @@ import contextlib
 import logging
 import time
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING
 
 from gateway.chunkserver.reports import LEADER, RETIRED
-
-if TYPE_CHECKING:
-    from gateway.chunkserver.engine_api import Copyset, Engine, Progress
+lazy from gateway.chunkserver.engine_api import Copyset, Engine, Progress
 
 log = logging.getLogger("gateway.chunkserver")
 

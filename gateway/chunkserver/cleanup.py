@@ -11,16 +11,14 @@ import logging
 from collections import defaultdict
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from gateway.chunkserver.epochs import Epochs, Raised
 from gateway.daemon import background
 from gateway.errors import CopygateError, reason_of
 from gateway.proto import cluster_pb2 as cl
-
-if TYPE_CHECKING:
-    from gateway.chunkserver.engine_api import Engine
-    from gateway.client.mds import MdsClient
+lazy from gateway.chunkserver.engine_api import Engine
+lazy from gateway.client.mds import MdsClient
 
 log = logging.getLogger("gateway.chunkserver")
 

@@ -6,12 +6,9 @@ So before a leader changes the voters or hands over, it probes the members (`cg_
 """
 
 import enum
-from typing import TYPE_CHECKING
 
 from gateway.proto import cluster_pb2 as cl
-
-if TYPE_CHECKING:
-    from gateway.chunkserver.engine_api import Copyset
+lazy from gateway.chunkserver.engine_api import Copyset
 
 Step = cl.ConfigurationStep
 

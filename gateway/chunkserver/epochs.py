@@ -7,10 +7,8 @@ import enum
 import errno
 import logging
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from gateway.chunkserver.engine_api import Engine
+lazy from gateway.chunkserver.engine_api import Engine
 
 log = logging.getLogger("gateway.chunkserver")
 

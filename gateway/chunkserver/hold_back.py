@@ -5,11 +5,8 @@ Moving a replica off a full disk can take hours. Writes to the disk's chunks use
 meanwhile. The MDS decides when (gateway/mds/schedulers/relief.py).
 """
 
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from gateway.chunkserver.engine_api import Engine
-    from gateway.proto import cluster_pb2 as cl
+lazy from gateway.chunkserver.engine_api import Engine
+lazy from gateway.proto import cluster_pb2 as cl
 
 PART = 32
 """One in so many bytes is held back, of those that the replicas take or could take. What other

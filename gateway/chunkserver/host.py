@@ -20,7 +20,6 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from gateway.chunkserver import addresses, memory, replicas, reports
 from gateway.chunkserver.access import Access, option_of
@@ -54,10 +53,9 @@ from gateway.errors import (
 from gateway.health.space import describe_space
 from gateway.proto import cluster_pb2
 from gateway.rpc.endpoint import UNIX_PORT, parse_endpoint
-
-if TYPE_CHECKING:
-    from gateway.chunkserver.engine_api import BadBlock, Copyset, Engine, Stats
-    from gateway.security import identity as security
+lazy from gateway.chunkserver import engine
+lazy from gateway.chunkserver.engine_api import BadBlock, Copyset, Engine, Stats
+lazy from gateway.security import identity as security
 
 log = logging.getLogger("gateway.chunkserver")
 
@@ -108,8 +106,6 @@ class Settings:
 def open_engine(settings: Settings) -> Engine:
     """Starts the C engine on the folder; blocks while it reads its log. It is silent until it is
     admitted."""
-    from gateway.chunkserver import engine  # noqa: PLC0415 - the compiled part
-
     listen, _ = addresses.choose(settings.listen, settings.advertise, settings.mds_grpc)
     try:
         settings.folder.mkdir(parents=True, exist_ok=True, mode=0o700)

@@ -6,16 +6,13 @@ import errno
 import logging
 import time
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING
 
 from gateway.chunkserver import confirm
 from gateway.chunkserver.files import lacks_space
 from gateway.proto import cluster_pb2 as cl
+lazy from gateway.chunkserver.engine_api import Change, Copyset, Engine
 
-if TYPE_CHECKING:
-    from gateway.chunkserver.engine_api import Change, Copyset, Engine
-
-    _Probed = tuple[cl.ConfigurationStep, Copyset]
+type _Probed = tuple[cl.ConfigurationStep, Copyset]
 
 log = logging.getLogger("gateway.chunkserver")
 

@@ -2,13 +2,11 @@
 """What a chunkserver reports, as the messages of its heartbeat."""
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto.nameserver2_pb2 import Transport
-
-if TYPE_CHECKING:
-    from gateway.chunkserver.engine_api import BadBlock, Copyset, Stats
+lazy from gateway.chunkserver.engine_api import BadBlock, Copyset, Stats
 
 LEADER = "leader"
 RETIRED = "retired"

@@ -8,15 +8,12 @@ connections keep working. So the chunkserver connects to itself. This does not n
 import asyncio
 import itertools
 import logging
-from typing import TYPE_CHECKING
 
 from gateway.client.probe import Prober, invalidity
 from gateway.rpc.endpoint import parse_endpoint
 from gateway.rpc.resolve import is_own
-
-if TYPE_CHECKING:
-    from gateway.chunkserver.engine_api import Engine
-    from gateway.security.identity import Identity
+lazy from gateway.chunkserver.engine_api import Engine
+lazy from gateway.security.identity import Identity
 
 log = logging.getLogger("gateway.chunkserver")
 

@@ -8,10 +8,8 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from gateway.chunkserver.engine_api import Copyset
+lazy from gateway.chunkserver.engine_api import Copyset
 
 log = logging.getLogger("gateway.chunkserver")
 

@@ -13,11 +13,14 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import Any, NoReturn
 
 import click
 from click.core import ParameterSource
 from click.shell_completion import CompletionItem
+lazy from rich.console import Console
+lazy from rich.table import Table
+lazy from rich.text import Text
 
 from gateway.base.results import to_json
 from gateway.base.session import Session
@@ -27,9 +30,7 @@ from gateway.errors import CopygateError, InvalidArgumentError
 from gateway.security.identity import VARIABLE as IDENTITY_VARIABLE
 from gateway.units import parse_period, parse_size
 from gateway.volumes.names import volume_path as volume_path  # noqa: PLC0414 - its former location
-
-if TYPE_CHECKING:
-    from rich.console import Console
+lazy from gateway.cli.completion import names
 
 BAD = ("offline", "unstable", "retired", "no majority", "no leader")
 """What the cells begin with that somebody has to see to."""
@@ -74,17 +75,12 @@ class App(Session):
 
 def console(*, stderr: bool = False) -> Console:
     """A rich console; imported only when there is something to draw."""
-    from rich.console import Console  # noqa: PLC0415 - a table is rare, starting is not
-
     return Console(stderr=stderr, highlight=False, soft_wrap=True)
 
 
 def table(columns: Sequence[str], rows: Iterable[Sequence[object]], empty: str) -> None:
     """Prints a table; a column whose title begins with '>' is aligned right. What is in BAD is red
     in a terminal."""
-    from rich.table import Table  # noqa: PLC0415
-    from rich.text import Text  # noqa: PLC0415
-
     drawn = Table(box=None, pad_edge=False, header_style="bold")
     for title in columns:
         drawn.add_column(
@@ -142,8 +138,6 @@ class VolumeType(click.ParamType):  # type: ignore[type-arg]  # generic from cli
     def shell_complete(
         self, ctx: click.Context, param: click.Parameter, incomplete: str
     ) -> list[CompletionItem]:
-        from gateway.cli.completion import names  # noqa: PLC0415
-
         return [CompletionItem(name) for name in names(ctx, incomplete, of=self.name)]
 
 

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate backup ...`: volumes in a folder or an object store outside the cluster."""
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
+lazy from collections.abc import Sequence
 
 import click
 
@@ -16,11 +17,7 @@ from gateway.cli.backup_options import on_target, streams_option
 from gateway.cli.progress import progress_bar
 from gateway.errors import StorageError
 from gateway.units import format_size
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from gateway.backup.repository import Backup
+lazy from gateway.backup.repository import Backup
 
 __all__ = ["DAY_S", "RATE_MIN", "backup", "describe", "find"]
 

@@ -11,6 +11,7 @@ from gateway.cli.app import SIZE, VOLUME, App, pairs, pass_app
 from gateway.units import format_rate, format_size
 from gateway.volumes.names import volume_path
 from gateway.volumes.writing import open_for_writing
+lazy from gateway.cli import load
 
 WRITES = ("write", "randwrite", "randrw")
 
@@ -114,8 +115,6 @@ def bench(
         raise click.UsageError(
             f"--rw {rw} overwrites the data in the volume: add --destroy-data to confirm"
         )
-    from gateway.cli import load  # noqa: PLC0415 - brings the IO core
-
     inflight, interrupted = max(128, iodepth), threading.Event()
     with cancellation.scope(interrupted), app.core(errors_only=True) as client:
         if rw in WRITES:

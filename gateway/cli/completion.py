@@ -13,6 +13,7 @@ from gateway.config.client import Settings, complete
 from gateway.errors import CopygateError
 from gateway.volumes.names import SNAPSHOTS_OF as SNAPSHOTS_OF  # noqa: PLC0414 - its former location
 from gateway.volumes.names import matching_names
+lazy from gateway.library.filesystems import FileSystems
 
 PATIENCE_S = 1.0
 
@@ -35,8 +36,6 @@ def names(ctx: click.Context, incomplete: str, *, of: str) -> list[str]:
 
 def _file_systems(session: Session) -> list[str]:
     """Asks in a thread, because the listing waits for a failover and the shell must not."""
-    from gateway.library.filesystems import FileSystems  # noqa: PLC0415 - slow import
-
     found: list[str] = []
 
     def ask() -> None:

@@ -3,7 +3,6 @@
 
 import socket
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 
@@ -13,10 +12,10 @@ from gateway.daemon.lifecycle import run_daemon
 from gateway.errors import InvalidArgumentError
 from gateway.nbd.nbdkit import parse_nbd
 from gateway.rpc.endpoint import Endpoint, parse_endpoint
-
-if TYPE_CHECKING:
-    from gateway.attach.device import Way
-    from gateway.csi.driver import Role
+lazy from gateway.attach.device import Way
+lazy from gateway.csi import driver
+lazy from gateway.csi.driver import Role
+lazy from gateway.csi.shared_mounts import serve
 
 READY_FILE = click.option(
     "--ready-file", type=click.Path(path_type=Path, dir_okay=False),
@@ -98,8 +97,6 @@ def csi(
         return
     if endpoint is None:
         raise click.UsageError("Missing option '--endpoint'.")
-    from gateway.csi import driver  # noqa: PLC0415 - imports gRPC
-
     server = parse_nbd(nbd_server, "--nbd-server", allow_remote=True) if nbd_server else None
     settings = driver.Settings(
         endpoint=_socket(endpoint),
@@ -131,8 +128,6 @@ def mounts(app: App, *, state_dir: Path | None, ready_file: Path | None) -> None
     The Helm chart runs it apart from the driver, so that the driver can restart; see
     `copygate manual kubernetes-shared`. It requires root. Its mounts end when it stops.
     """
-    from gateway.csi.shared_mounts import serve  # noqa: PLC0415 - imports gRPC
-
     context = click.get_current_context()
     of_group = (context.parent or context).params
     state, ready = state_dir or of_group["state_dir"], ready_file or of_group["ready_file"]

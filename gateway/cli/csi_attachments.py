@@ -1,14 +1,10 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate csi attachment`: the nodes that the CSI driver allows to use each volume."""
 
-from typing import TYPE_CHECKING
-
 import click
 
 from gateway.cli.app import VOLUME, App, pass_app, table
-
-if TYPE_CHECKING:
-    from gateway.csi.attachments import Attachments
+lazy from gateway.csi.attachments import Attachments
 
 DIRECTORY = click.option(
     "--directory", metavar="PATH",
@@ -65,8 +61,6 @@ def withdraw(
 
 def _attachments(app: App, directory: str | None) -> Attachments:
     """Without a directory, uses that of `copygate csi`."""
-    from gateway.csi.attachments import Attachments  # noqa: PLC0415 - imports gRPC
-
     context = click.get_current_context()
     while directory is None and context.parent is not None:
         context = context.parent

@@ -14,6 +14,7 @@ from gateway.daemon.folder import make_folder
 from gateway.daemon.lifecycle import Stopper, run_daemon, stop_with_parent
 from gateway.rpc.endpoint import Endpoint, parse_endpoint, parse_listen
 from gateway.standalone.single_chunkserver import POLL_S, log, start  # noqa: F401 - moved names
+lazy from gateway.chunkserver.host import SCRUB_PERIOD_S, SCRUB_RATE, Settings
 
 REMOTE_HELP = (
     "Allow addresses other than loopback without an identity. This removes the only protection: "
@@ -175,8 +176,6 @@ def chunkserver(
     async def run(stopper: Stopper) -> None:
         if child:
             stop_with_parent(stopper)
-        from gateway.chunkserver.host import SCRUB_PERIOD_S, SCRUB_RATE, Settings  # noqa: PLC0415
-
         settings = Settings(
             folder=folder,
             listen=listen,

@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate disk add`, `replace` and `remove`."""
-# ruff: noqa: PLC0415 - gateway.setup is slow to import
 
 from functools import partial
 
@@ -8,6 +7,9 @@ import click
 
 from gateway.cli import setup_operations as shared
 from gateway.cli.app import App, pass_app
+lazy from gateway.setup import run
+lazy from gateway.setup.disk import plan
+lazy from gateway.setup.model import Request
 
 
 @click.command()
@@ -21,9 +23,6 @@ def add(app: App, disks: tuple[str, ...], no_mount_check: bool, dry_run: bool) -
     Mount each disk at its DIRECTORY, and add it to /etc/fstab. The cluster then moves replicas to
     it.
     """
-    from gateway.setup import run
-    from gateway.setup.model import Request
-
     run.check_machine()
     request = Request(disks=shared.resolved(disks), check_mounts=not no_mount_check)
     shared.set_up(app, request, dry_run=dry_run)
@@ -40,9 +39,6 @@ def replace(app: App, directory: str, no_mount_check: bool, dry_run: bool) -> No
     Run this on the disk's machine, after you have mounted an empty disk at the old one's DIRECTORY.
     IO continues. It refuses if data could be lost.
     """
-    from gateway.setup.disk import plan
-    from gateway.setup.model import Request
-
     request = Request(check_mounts=not no_mount_check)
     shared.carry_out(app, partial(plan.replacement_steps, directory, request), dry_run=dry_run)
 
@@ -56,8 +52,6 @@ def remove(app: App, directory: str, dry_run: bool) -> None:
 
     IO continues. It refuses if no other disk can take the replicas.
     """
-    from gateway.setup.disk import plan
-
     shared.carry_out(app, partial(plan.removal_steps, directory), dry_run=dry_run)
 
 

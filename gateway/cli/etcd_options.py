@@ -3,12 +3,11 @@
 
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
-if TYPE_CHECKING:
-    from gateway.rpc.etcd import EtcdConfig
+lazy from gateway.rpc.etcd import EtcdConfig
 
 FILE = click.Path(path_type=Path, dir_okay=False, exists=True)
 
@@ -40,8 +39,6 @@ def connection_options(function: Callable[..., Any]) -> Callable[..., Any]:
 
 def config_of(params: Mapping[str, Any]) -> EtcdConfig | None:
     """None without --etcd."""
-    from gateway.rpc.etcd import EtcdConfig  # noqa: PLC0415
-
     if not params["etcd"]:
         return None
     members = tuple(url.strip() for url in params["etcd"].split(","))

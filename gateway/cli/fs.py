@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate fs`: creates, shows, changes, checks and deletes shared file systems."""
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -20,14 +20,10 @@ from gateway.errors import StorageError, UnavailableError
 from gateway.health import filesystems
 from gateway.units import format_period, format_size
 from gateway.volumes.attributes import FS_DEFAULT
-
-if TYPE_CHECKING:
-    from gateway.fs.check import Checked
-    from gateway.fs.manage import Place
-    from gateway.fs.report import FileSystemInfo
-    from gateway.library.filesystems import FileSystems
-
-# ruff: noqa: PLC0415 - the help of other commands must not wait for the file system's modules
+lazy from gateway.fs.check import Checked
+lazy from gateway.fs.manage import Place
+lazy from gateway.fs.report import UNAVAILABLE, FileSystemInfo
+lazy from gateway.library.filesystems import FileSystems
 
 _capacity = click.option(
     "--capacity", type=OrNone(SIZE), metavar="SIZE|none",
@@ -92,8 +88,6 @@ def list_file_systems(app: App) -> int:
     If a metadata service does not answer, its file systems are listed as unavailable, and the exit
     status is 8.
     """
-    from gateway.fs.report import UNAVAILABLE
-
     found = _library(app).list()
     is_named = any(one.service != FS_DEFAULT for one in found)
 
@@ -222,8 +216,6 @@ def check(app: App, *, name: str, deep: bool, dry_run: bool) -> int:
 
 
 def _library(app: App) -> FileSystems:
-    from gateway.library.filesystems import FileSystems
-
     return FileSystems(app)
 
 

@@ -3,7 +3,7 @@
 
 import os
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -21,11 +21,9 @@ from gateway.cli.progress import progress_bar
 from gateway.config.environment import FS_KEY_VARIABLES, check_backup_variables
 from gateway.errors import StorageError
 from gateway.units import format_size
-
-if TYPE_CHECKING:
-    from gateway.fs.backup import Backup, Backups
-    from gateway.fs.manage import Place
-    from gateway.fs.salvage import Damage
+lazy from gateway.fs.backup import Backup, Backups
+lazy from gateway.fs.manage import Place
+lazy from gateway.fs.salvage import Damage
 
 _key_file = click.option(
     "--key-file", type=click.Path(path_type=Path, dir_okay=False),
@@ -48,8 +46,6 @@ def _target(function: Command) -> Command:
 
 
 def _open(app: App, target: str, key_file: Path | None, s3: dict[str, str | None]) -> Backups:
-    from gateway.fs.backup import Backups  # noqa: PLC0415 - slow import
-
     return Backups(app, target, key_file, **s3)
 
 

@@ -16,8 +16,9 @@ from gateway.cli.daemons import METRICS, metrics_endpoint
 from gateway.cli.fs_options import OrNone, printable
 from gateway.daemon.lifecycle import run_daemon
 from gateway.errors import BusyError
-
-# ruff: noqa: PLC0415 - the help of other commands must not wait for the file system's modules
+lazy from gateway.fs import mountpoints, registry
+lazy from gateway.fs.client import binding, process
+lazy from gateway.fs.data.threads import call_briefly
 
 # A mount that does not respond must not be accessed, so click checks nothing.
 _directory = click.argument("directory", metavar="DIR", type=click.UNPROCESSED)
@@ -27,8 +28,6 @@ class _CacheDirectory(click.Path):
     """A disk that hangs does not prevent the mount."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        from gateway.fs.data.threads import call_briefly
-
         with contextlib.suppress(TimeoutError):
             return call_briefly(partial(super().convert, value, param, ctx))
         return Path(value)
@@ -89,9 +88,6 @@ def mount(
     there already, and replaces a mount that has failed. `mount -t copygate NAME DIR` and /etc/fstab
     take these options without the dashes.
     """
-    from gateway.fs import mountpoints, registry
-    from gateway.fs.client import binding
-
     if math.isnan(cache_seconds):
         raise click.BadParameter("it must be a number", param_hint="--cache-seconds")
     registry.directory_of(name)
@@ -125,8 +121,6 @@ def mount(
         tell()
 
     if foreground:
-        from gateway.fs.client import process
-
         if is_mounted:
             raise BusyError(
                 f"another process serves the file system {name} at {options.path}",
@@ -154,8 +148,6 @@ def unmount(app: App, *, directory: str, force: bool) -> None:
     process still serves. It fails if the process has lost written data, or still waits to store it
     after 40 seconds. It does nothing if no file system is mounted at DIR.
     """
-    from gateway.fs import mountpoints
-
     path = mountpoints.resolve(directory)
     done = mountpoints.unmount(path, force=force)
     text = f"{'unmounted' if done.changed else 'nothing is mounted at'} {path}"

@@ -11,6 +11,9 @@ import click
 
 from gateway.cli.app import SIZE
 from gateway.errors import CopygateError, StorageError, UnavailableError
+lazy from gateway.backup.store import UnansweredError
+lazy from gateway.fs.data.backend import PassingError
+lazy from gateway.fs.manage import Place
 
 Command = Callable[..., Any]
 
@@ -62,8 +65,6 @@ def place_options(endpoint_flag: str, region_flag: str) -> Callable[[Command], C
         )
         @functools.wraps(function)
         def wrapper(*args: Any, **options: Any) -> Any:
-            from gateway.fs.manage import Place  # noqa: PLC0415 - slow import
-
             keys = "data", "data_endpoint", "data_region", "pool", "stage"
             place = Place(*map(options.pop, keys))
             return function(*args, place=place, **options)
@@ -79,9 +80,6 @@ def reserving_damage_status() -> Iterator[None]:
     try:
         yield
     except CopygateError as error:
-        from gateway.backup.store import UnansweredError  # noqa: PLC0415 - slow import
-        from gateway.fs.data.backend import PassingError  # noqa: PLC0415
-
         if error.exit_code == StorageError.exit_code:
             is_outage = isinstance(error, UnansweredError | PassingError)
             error.exit_code = (UnavailableError if is_outage else CopygateError).exit_code

@@ -12,6 +12,8 @@ from gateway.cli.daemons import GROUP, METRICS, REMOTE_HELP, metrics_endpoint
 from gateway.daemon.folder import make_folder
 from gateway.daemon.lifecycle import Stopper, run_daemon, stop_with_parent
 from gateway.volumes.attributes import FS_DEFAULT
+lazy from gateway.fs import metadata, registry
+lazy from gateway.fs.service import addresses, server
 
 LEASE_MIN_S, LEASE_MAX_S = 2, 86_400
 
@@ -97,9 +99,6 @@ def serve(
     standby takes over when the leader fails. With --service, several services share the cluster's
     file systems. `copygate up` starts its own service when the first file system is created.
     """
-    from gateway.fs import metadata, registry  # noqa: PLC0415 - slow import
-    from gateway.fs.service import addresses, server  # noqa: PLC0415 - slow import
-
     setup_log(app.log_level)
     if not LEASE_MIN_S <= lease <= LEASE_MAX_S:
         raise click.BadParameter("it must be between 2s and 1d", param_hint="--lease")

@@ -2,7 +2,7 @@
 """`copygate fs trash`: the deleted files of a file system."""
 
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING
+lazy from collections.abc import Sequence
 
 import click
 
@@ -12,13 +12,8 @@ from gateway.cli.fs_options import counted, printable
 from gateway.cli.progress import progress_bar
 from gateway.errors import ExistsError, NotFoundError
 from gateway.units import format_size
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from gateway.fs.trash import Trashed
-
-# ruff: noqa: PLC0415 - the help of other commands must not wait for the file system's modules
+lazy from gateway.fs import trash as deleted
+lazy from gateway.fs.trash import Trashed
 
 _paths = click.argument("paths", metavar="[PATH]...", nargs=-1)
 
@@ -38,8 +33,6 @@ def trash() -> None:
 @pass_app
 def list_files(app: App, *, name: str, paths: tuple[str, ...]) -> None:
     """List the files in the trash, oldest first."""
-    from gateway.fs import trash as deleted
-
     found = deleted.list_files(app, name, paths or None)
     app.emit(found, lambda: _show(found))
 
@@ -78,8 +71,6 @@ def restore(
     path, the latest is restored. No file is overwritten: if a path is in use, its file stays in the
     trash and the exit status is 4.
     """
-    from gateway.fs import trash as deleted
-
     since = datetime.now(UTC) - timedelta(seconds=within) if within else None
     with progress_bar(app) as bar:
         done = deleted.restore(
@@ -110,8 +101,6 @@ def restore(
 @pass_app
 def empty(app: App, *, name: str, paths: tuple[str, ...], yes: bool, dry_run: bool) -> None:
     """Remove files from the trash, and free their space."""
-    from gateway.fs import trash as deleted
-
     shown = None
     if not yes and not dry_run:
         shown = set(deleted.empty(app, name, paths or None, dry_run=True))

@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -25,11 +25,10 @@ from gateway.images.qemu import tool
 from gateway.nbd.nbdkit import plugin_environment
 from gateway.units import format_size
 from gateway.volumes.names import volume_path
-
-if TYPE_CHECKING:
-    from gateway.api.images import ImageCopy
-    from gateway.backup.operations.results import LostRange
-    from gateway.records import Volume
+lazy from gateway.api.images import ImageCopy, Images
+lazy from gateway.backup.operations.results import LostRange
+lazy from gateway.images.source import measure
+lazy from gateway.records import Volume
 
 # A string, because Path would turn the file "./-" into "-".
 image_argument = click.argument("image", type=click.Path(readable=False, allow_dash=True))
@@ -79,8 +78,6 @@ def import_image(
     VOLUME is created if it does not exist. Holes are preserved. If the volume is larger than IMAGE,
     the rest of the volume reads as zeros.
     """
-    from gateway.api.images import Images  # noqa: PLC0415 - compression libraries
-
     source = sys.stdin.buffer if image in ("-", "/dev/stdin") and sys.stdin else image
     with progress_bar(app) as bar:
         done = Images(app).import_image(
@@ -116,8 +113,6 @@ def export_image(
     Holes are preserved. The volume can stay in use, but it may then change while it is read. For a
     point-in-time image, create a snapshot and export VOLUME@NAME.
     """
-    from gateway.api.images import Images  # noqa: PLC0415 - compression libraries
-
     piped = is_standard_output(image)
     if piped and app.json:
         raise InvalidArgumentError("--json cannot be used when the image goes to standard output")
@@ -194,8 +189,6 @@ class Place:
 
 def examine(path: Path, image_format: str | None, allow_backing: bool) -> Image:
     """Finds out the format and size of an image."""
-    from gateway.images.source import measure  # noqa: PLC0415 - compression libraries
-
     wanted = formats.parse(image_format, formats.READABLE) if image_format else None
     return Image(path, *measure(path, wanted, allow_backing=allow_backing))
 

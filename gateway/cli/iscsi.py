@@ -5,7 +5,8 @@ import contextlib
 import logging
 import os
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
+lazy from collections.abc import Sequence
 
 import click
 
@@ -17,19 +18,21 @@ from gateway.daemon.folder import exclusive, make_folder
 from gateway.daemon.lifecycle import Stopper, run_daemon
 from gateway.iscsi.host import access_of, keep_name, name_file, running
 from gateway.units import format_size
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from gateway.api.export_confirmation import Unconfirmed
-    from gateway.api.exports import Exported, Exports
+lazy from gateway.api.export_confirmation import Unconfirmed
+lazy from gateway.api.exports import Exported, Exports
+lazy from gateway.cli.iscsi_change import account
+lazy from gateway.daemon.metrics import Page, serving
+lazy from gateway.iscsi import control
+lazy from gateway.iscsi.launch import find_module, find_tgtd
+lazy from gateway.iscsi.rules import check_chap_choice
+lazy from gateway.iscsi.vrrp import files
+lazy from gateway.iscsi.vrrp.keepalived import Keepalived
+lazy from gateway.iscsi.vrrp.service import Service, check_privileges
 
 log = logging.getLogger("gateway.iscsi")
 
 
 def _exports(app: App, run_dir: Path | None = None) -> Exports:
-    from gateway.api.exports import Exports  # noqa: PLC0415 - imports protobuf
-
     return Exports(app, run_dir)
 
 
@@ -163,9 +166,6 @@ def export(
     --floating. To add one gateway to the target, use --gateway and --portal. To clear the list of
     allowed initiators, use `--acl any`.
     """
-    from gateway.cli.iscsi_change import account  # noqa: PLC0415 - imports protobuf
-    from gateway.iscsi.rules import check_chap_choice  # noqa: PLC0415
-
     check_chap_choice(disable=settings["no_chap"], enable=bool(chap or mutual_chap))
     incoming = account(chap, chap_secret_file, "--chap")
     outgoing = account(mutual_chap, mutual_chap_secret_file, "--mutual-chap")
@@ -347,11 +347,6 @@ def portal(app: App, *, clean_up: bool, run_dir: Path | None) -> int:
     signal. It needs root, or CAP_NET_ADMIN and CAP_NET_RAW. The unit copygate-portal runs it beside
     copygate-iscsi.
     """
-    from gateway.iscsi import control  # noqa: PLC0415
-    from gateway.iscsi.vrrp import files  # noqa: PLC0415
-    from gateway.iscsi.vrrp.keepalived import Keepalived  # noqa: PLC0415
-    from gateway.iscsi.vrrp.service import Service, check_privileges  # noqa: PLC0415
-
     setup_log(app.log_level)
     check_privileges()
     gateway = (run_dir or control.default_folder()).absolute()
@@ -388,9 +383,6 @@ def serve(
     its own tgtd process, which is restarted if it crashes. Changes to the exports are applied while
     the gateway runs. If the MDS is unreachable, the gateway waits for it.
     """
-    from gateway.iscsi import control  # noqa: PLC0415
-    from gateway.iscsi.launch import find_module, find_tgtd  # noqa: PLC0415
-
     setup_log(app.log_level)
     access = access_of(app, gateway or keep_name(name_file()), timeout)
     find_tgtd()
@@ -402,8 +394,6 @@ def serve(
     metrics_at = metrics_endpoint(metrics)
 
     async def run(stopper: Stopper) -> None:
-        from gateway.daemon.metrics import Page, serving  # noqa: PLC0415
-
         async with contextlib.AsyncExitStack() as stack:
             page = Page()
             bound = await stack.enter_async_context(serving(metrics_at, page))

@@ -4,6 +4,7 @@
 import click
 
 from gateway.cli.app import VOLUME, App, pass_app
+lazy from gateway.api.exports import Exports
 
 
 @click.command("connect-script")
@@ -34,8 +35,6 @@ def connect_script(app: App, volume: str, *, system: str, addresses: tuple[str, 
     copygate iscsi connect-script vol1 --for windows > connect.ps1
     copygate iscsi connect-script vol1 --for linux > connect.sh
     """
-    from gateway.api.exports import Exports  # noqa: PLC0415 - imports protobuf
-
     result = Exports(app).connect_script(volume, system, addresses=addresses)
 
     def show() -> None:

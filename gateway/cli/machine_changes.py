@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The commands of `copygate machine` that change one, and `cluster replace-secrets`."""
-# ruff: noqa: PLC0415 - gateway.setup is slow to import
 
 from functools import partial
 from pathlib import Path
@@ -9,6 +8,10 @@ import click
 
 from gateway.cli import setup_operations as shared
 from gateway.cli.app import App, pass_app
+lazy from gateway.setup import run
+lazy from gateway.setup.model import Request
+lazy from gateway.setup.reset import plan as reset_plan
+lazy from gateway.setup.restart import plan as restart_plan
 
 
 @click.command()
@@ -52,8 +55,6 @@ def replace(
     copygate machine replace node1 --disk /mnt/d1 --disk /mnt/d2
     copygate machine replace node3 --witness
     """
-    from gateway.setup.model import Request
-
     if witness and disks:
         raise click.UsageError("--witness takes no --disk")
     request = Request(
@@ -76,8 +77,6 @@ def remove(app: App, name: str, dry_run: bool) -> None:
 
     Run this on a server. Once there are three servers, those can only be replaced.
     """
-    from gateway.setup.model import Request
-
     shared.set_up(app, Request(remove=name), dry_run=dry_run)
 
 
@@ -91,9 +90,6 @@ def set_address(app: App, address: str, yes: bool, dry_run: bool) -> None:
 
     Move one machine at a time. With three servers, IO continues.
     """
-    from gateway.setup import run
-    from gateway.setup.model import Request
-
     run.check_machine(is_resumable=True)
     shared.set_up(app, Request(address=address), yes=yes, dry_run=dry_run)
 
@@ -106,9 +102,7 @@ def restart(app: App, dry_run: bool) -> None:
 
     It restarts them in a safe order, while IO continues. It does not reboot the machine.
     """
-    from gateway.setup.restart import plan
-
-    shared.carry_out(app, partial(plan.steps, dry_run=dry_run), dry_run=dry_run)
+    shared.carry_out(app, partial(restart_plan.steps, dry_run=dry_run), dry_run=dry_run)
 
 
 @click.command()
@@ -121,9 +115,7 @@ def reset(app: App, yes: bool, dry_run: bool) -> None:
     It refuses while the machine could hold part of a volume. On a server that was given up, and
     during a rebuild, it leaves the data disks as they are.
     """
-    from gateway.setup.reset import plan
-
-    shared.carry_out(app, plan.steps, yes=yes, dry_run=dry_run)
+    shared.carry_out(app, reset_plan.steps, yes=yes, dry_run=dry_run)
 
 
 @click.command("replace-secrets")

@@ -10,6 +10,7 @@ import sys
 import traceback
 from pathlib import Path
 from typing import Any
+lazy from importlib.metadata import version
 
 import click
 
@@ -21,6 +22,7 @@ from gateway.errors import (
     InvalidArgumentError,
     NoSpaceError,
 )
+lazy from gateway.cli import mount_helper
 
 EPILOG = """Run 'copygate COMMAND --help' for the options of a command.
 
@@ -189,8 +191,6 @@ def _load_config(ctx: click.Context, _param: click.Parameter, value: Path | None
 def _print_version(ctx: click.Context, _param: click.Parameter, value: bool) -> None:
     if not value or ctx.resilient_parsing:
         return
-    from importlib.metadata import version  # noqa: PLC0415
-
     click.echo(f"copygate {version('copygate')}")
     ctx.exit()
 
@@ -286,8 +286,6 @@ def _run_any(program: str, arguments: list[str], app: App) -> int:
     is_fuse = is_fuse and not {"rw", "ro"}.isdisjoint(arguments[3].split(","))
     if not (is_helper or is_fuse):
         return _run(arguments, app)
-    from gateway.cli import mount_helper  # noqa: PLC0415
-
     try:
         call = mount_helper.translate(arguments)
         mount_helper.apply(call)

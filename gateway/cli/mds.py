@@ -4,7 +4,7 @@
 from dataclasses import asdict
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+lazy from collections.abc import Sequence
 
 import click
 
@@ -17,14 +17,13 @@ from gateway.daemon.lifecycle import Stopper, run_daemon
 from gateway.errors import CopygateError
 from gateway.mds.store import directory
 from gateway.rpc.endpoint import parse_listen
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from gateway.api.join import Token
-    from gateway.api.users import UserInfo
-    from gateway.mds.server import Ready
-    from gateway.rpc.etcd import EtcdConfig
+lazy from gateway.api import restored_access
+lazy from gateway.api.join import Token
+lazy from gateway.api.users import UserInfo
+lazy from gateway.fs import metadata
+lazy from gateway.mds.config import MdsConfig, expects_identity
+lazy from gateway.mds.server import Ready, running
+lazy from gateway.rpc.etcd import EtcdConfig
 
 REPLICAS_HELP = (
     "Number of replicas of each chunk in a new cluster, each in a different zone (default: 1). To "
@@ -125,8 +124,6 @@ def mds(
     """
     if ctx.invoked_subcommand is not None:
         return
-    from gateway.mds.config import MdsConfig, expects_identity  # noqa: PLC0415
-
     setup_log(app.log_level)
     remote = allow_remote or expects_identity(app.identity)
     for option, address in (("--listen", listen), ("--grpc-listen", grpc_listen)):
@@ -136,8 +133,6 @@ def mds(
     metrics_at = metrics_endpoint(metrics)
 
     async def run(stopper: Stopper) -> None:
-        from gateway.mds.server import running  # noqa: PLC0415
-
         config = MdsConfig(
             store=directory.store_of(folder, shared=bool(etcd)),
             allow_remote=allow_remote,
@@ -217,8 +212,6 @@ def backup(ctx: click.Context, app: App, *, target: Path, keep: int | None) -> i
     """
     if keep is not None and not target.is_dir():
         raise click.UsageError(f"--keep needs a directory, but {target} is not one", ctx)
-    from gateway.fs import metadata  # noqa: PLC0415 - slow import
-
     folder, prefix = _needed(ctx), _group_of(ctx).params["etcd_prefix"]
     steps = metadata.backups_beside(folder, target, keep) if target.is_dir() else {}
     if not steps or directory.has_had_store(folder, target):
@@ -262,8 +255,6 @@ def restore(ctx: click.Context, app: App, *, file: Path, set_aside: bool) -> Non
     The command lists the users and tokens of the backup. Those that were revoked after the backup
     are valid again until the recovery ends.
     """
-    from gateway.api import restored_access  # noqa: PLC0415 - imports protobuf
-
     directory.require_mds_backup(file)
     folder = _group_of(ctx).params["data"]
     before = restored_access.in_directory(folder) if folder is not None else None

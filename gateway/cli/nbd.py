@@ -18,6 +18,8 @@ from gateway.nbd.nbdkit import Export, exec_nbdkit, nbd_uri, parse_nbd
 from gateway.nbd.tls import Tls
 from gateway.rpc.endpoint import Endpoint
 from gateway.security import identity as identities
+lazy from gateway.nbd import host
+lazy from gateway.nbd.upgrade import has_predecessor, hold_requests, request_upgrade
 
 
 @click.group()
@@ -147,9 +149,6 @@ def _serve_here(
     *,
     audit_log: Path | None,
 ) -> None:
-    from gateway.nbd import host  # noqa: PLC0415 - the compiled part
-    from gateway.nbd.upgrade import has_predecessor, hold_requests  # noqa: PLC0415
-
     hold_requests()  # from here on clients, and who asks for an upgrade, find us
     sock = None
     if not has_predecessor():
@@ -181,8 +180,6 @@ def upgrade(app: App, *, volume: str | None, listen: str | None) -> None:
     The new process takes over the socket, the client connections and the volumes of `copygate nbd
     serve`. Clients see a short pause. If the takeover fails, the old process continues to serve.
     """
-    from gateway.nbd.upgrade import request_upgrade  # noqa: PLC0415 - the compiled part
-
     endpoint = _endpoint(volume, listen, allow_remote=True)
     old, new = request_upgrade(endpoint)
     app.emit(

@@ -7,6 +7,8 @@ import os
 import time
 from collections.abc import Iterator
 
+lazy from rich import progress as rich
+
 from gateway.base.progress import Progress, ProgressCallback
 from gateway.cli.app import App, console
 
@@ -19,8 +21,6 @@ def progress_bar(app: App, *, transient: bool = False) -> Iterator[ProgressCallb
     if app.json or not os.isatty(2):
         yield None
         return
-    from rich import progress as rich  # noqa: PLC0415
-
     title = rich.TextColumn("{task.description}", markup=False)
     columns = (title, rich.BarColumn(), rich.TaskProgressColumn(), rich.TimeRemainingColumn())
     with rich.Progress(

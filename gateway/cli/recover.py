@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate recover`: repairs a cluster that has lost servers or their metadata."""
-# ruff: noqa: PLC0415 - gateway.setup is slow to import
 
 from pathlib import Path
 
@@ -8,6 +7,11 @@ import click
 
 from gateway.cli import setup_operations as shared
 from gateway.cli.app import App, pass_app
+lazy from gateway.setup.diagnosis import diagnose
+lazy from gateway.setup.etcd import plan as etcd_plan
+lazy from gateway.setup.from_disks import plan as from_disks_plan
+lazy from gateway.setup.model import Request
+lazy from gateway.setup.old_servers import plan as old_servers_plan
 
 
 @click.group(invoke_without_command=True, subcommand_metavar="[COMMAND [ARGS]...]")
@@ -21,8 +25,6 @@ def recover(app: App) -> None:
     """
     if click.get_current_context().invoked_subcommand is not None:
         return
-    from gateway.setup.diagnosis import diagnose
-
     found = diagnose()
     lines = [*(f"problem: {one}" for one in found.problems), *(f"next: {s}" for s in found.next)]
     app.emit(found, lambda: click.echo("\n".join(lines) or "Nothing is lost."))
@@ -38,9 +40,7 @@ def etcd(app: App, yes: bool, dry_run: bool) -> None:
     While etcd has its quorum, this server joins it again. Otherwise the command asks, and restarts
     etcd with this server's metadata; then run it on the other servers.
     """
-    from gateway.setup.etcd import plan
-
-    shared.carry_out(app, plan.steps, yes=yes, dry_run=dry_run)
+    shared.carry_out(app, etcd_plan.steps, yes=yes, dry_run=dry_run)
 
 
 @recover.command("last-server")
@@ -70,9 +70,7 @@ def old_servers(app: App, yes: bool, dry_run: bool) -> None:
     Turn the survivor off, and run this on each server that was given up. It discards what was
     written to the survivor since.
     """
-    from gateway.setup.old_servers import plan
-
-    shared.carry_out(app, plan.return_steps, yes=yes, dry_run=dry_run, waits=False)
+    shared.carry_out(app, old_servers_plan.return_steps, yes=yes, dry_run=dry_run, waits=False)
 
 
 @recover.command("from-disks")
@@ -112,9 +110,6 @@ def from_disks(
     copygate recover from-disks --join --disk /mnt/d1 --disk /mnt/d2
     copygate recover from-disks --finish
     """
-    from gateway.setup.from_disks import plan
-    from gateway.setup.model import Request
-
     if finish and (disks or backups or join or address):
         raise click.UsageError("--finish cannot be combined with these options")
     if not (finish or disks):
@@ -122,7 +117,7 @@ def from_disks(
     if backups and join:
         raise click.UsageError("give --from-backup only on the first machine, without --join")
     if finish:
-        shared.carry_out(app, plan.steps, yes=yes, dry_run=dry_run)
+        shared.carry_out(app, from_disks_plan.steps, yes=yes, dry_run=dry_run)
         return
     request = Request(
         shared.resolved(disks),

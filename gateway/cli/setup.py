@@ -4,7 +4,7 @@
 import sys
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -12,10 +12,18 @@ from gateway.cli import setup_operations as shared
 from gateway.cli.app import App, pass_app, setup_log
 from gateway.cli.setup_operations import FILE, WORD
 from gateway.report.smtp import PORTS
-
-if TYPE_CHECKING:
-    from gateway.setup.run import Planner
-    from gateway.setup.step import Step
+lazy from gateway.backup import location
+lazy from gateway.setup import duty as jobs
+lazy from gateway.setup import layout, run
+lazy from gateway.setup.disk import plan as disk_plan
+lazy from gateway.setup.etcd import plan as etcd
+lazy from gateway.setup.from_disks import plan as from_disks
+lazy from gateway.setup.model import Request
+lazy from gateway.setup.old_servers import plan
+lazy from gateway.setup.reset import plan as resetting
+lazy from gateway.setup.restart import plan as restarts
+lazy from gateway.setup.run import Planner
+lazy from gateway.setup.step import Step
 
 
 @click.group(invoke_without_command=True, subcommand_metavar="")
@@ -96,11 +104,6 @@ def setup(
     """
     if click.get_current_context().invoked_subcommand is not None:
         return
-    from gateway.setup.disk import plan as disk_plan  # noqa: PLC0415 - slow imports
-    from gateway.setup.model import Request  # noqa: PLC0415
-    from gateway.setup.reset import plan as resetting  # noqa: PLC0415
-    from gateway.setup.restart import plan as restarts  # noqa: PLC0415
-
     if (rebuild and (replace or adopt or remove)) or (backups and (join or not rebuild)):
         raise click.UsageError("--rebuild takes --disk, and either --join or --from-backup")
     if witness and (disks or rebuild or not join):
@@ -155,16 +158,10 @@ def setup(
 
 
 def _rebuild_steps() -> list[Step]:
-    from gateway.setup import run  # noqa: PLC0415 - slow imports
-    from gateway.setup.etcd import plan as etcd  # noqa: PLC0415
-    from gateway.setup.from_disks import plan as from_disks  # noqa: PLC0415
-
     return from_disks.steps() if run.is_rebuilding() else etcd.steps()
 
 
 def _settings(mail: dict[str, Any], backup_target: str | None) -> dict[str, dict[str, Any]]:
-    from gateway.backup import location  # noqa: PLC0415 - slow import
-
     settings = {"report": {key: value for key, value in mail.items() if value is not None}}
     if backup_target is not None and backup_target.startswith(location.S3):
         location.parse_bucket(backup_target)
@@ -178,8 +175,6 @@ def _settings(mail: dict[str, Any], backup_target: str | None) -> dict[str, dict
 @pass_app
 def follow(app: App) -> None:
     """Apply what setup changes on other machines. copygate-setup.service runs this."""
-    from gateway.setup import run  # noqa: PLC0415 - slow import
-
     setup_log(app.log_level)
     run.follow()
 
@@ -187,9 +182,6 @@ def follow(app: App) -> None:
 @setup.command("check-server", hidden=True)
 def check_server() -> int:
     """Exit with status 77 if the cluster has given this server up. It precedes the MDS."""
-    from gateway.setup import layout  # noqa: PLC0415 - slow import
-    from gateway.setup.old_servers import plan  # noqa: PLC0415 - slow import
-
     if not plan.steps():
         return 0
     click.echo("the cluster has given this server up; see: copygate recover")
@@ -203,8 +195,6 @@ def check_server() -> int:
 @pass_app
 def duty(app: App, own: str, servers: str, mail: bool) -> int:
     """Exit with status 0 if this server is the one to run a scheduled job, and otherwise 1."""
-    from gateway.setup import duty as jobs  # noqa: PLC0415 - slow import
-
     if mail:
         jobs.exchange_mail_state(app)
     if jobs.is_on_duty(own, servers.split(",")):

@@ -8,7 +8,7 @@ import sys
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -16,10 +16,10 @@ from gateway.cli.app import App
 from gateway.cli.join import notice
 from gateway.cli.progress import progress_bar
 from gateway.textfile import read_text
-
-if TYPE_CHECKING:
-    from gateway.setup.model import Request
-    from gateway.setup.run import Outcome, Planner
+lazy from gateway.setup import run
+lazy from gateway.setup.last_server import plan
+lazy from gateway.setup.model import Request
+lazy from gateway.setup.run import Outcome, Planner
 
 FILE = click.Path(dir_okay=False, exists=True, resolve_path=True)
 _JOIN = "On each further machine, run `copygate setup --join --disk DIRECTORY` with this token."
@@ -73,8 +73,6 @@ def resolved(disks: Iterable[str]) -> tuple[str, ...]:
 
 
 def print_token(app: App) -> None:
-    from gateway.setup import run  # noqa: PLC0415
-
     token = run.new_token()
     app.emit({"token": token}, lambda: click.echo(token))
     notice(f"{_REBUILD if run.is_rebuilding() else _JOIN} {_WARNING}")
@@ -83,8 +81,6 @@ def print_token(app: App) -> None:
 def set_up(
     app: App, request: Request, token_file: Path | None = None, *, yes: bool = False, dry_run: bool
 ) -> None:
-    from gateway.setup import run  # noqa: PLC0415
-
     _run(app, partial(run.set_up, request, partial(_read_token, token_file)), yes, dry_run)
 
 
@@ -92,16 +88,11 @@ def carry_out(
     app: App, planner: Planner, *, yes: bool = False, dry_run: bool, waits: bool = True
 ) -> None:
     """With `waits`, the summary is delayed until the services have started."""
-    from gateway.setup import run  # noqa: PLC0415
-
     settle_s = run.SETTLE_S if waits else run.DISCOVERY_S
     _run(app, partial(run.carry_out, planner, settle_s=settle_s), yes, dry_run)
 
 
 def give_up_servers(app: App, *, keep_disks: bool, yes: bool, dry_run: bool) -> None:
-    from gateway.setup import run  # noqa: PLC0415
-    from gateway.setup.last_server import plan  # noqa: PLC0415
-
     planner = partial(plan.steps, plan.KEEPING if keep_disks else plan.OPTION)
     _run(app, partial(run.carry_out, planner), yes, dry_run, names=plan.other_names)
 
@@ -109,8 +100,6 @@ def give_up_servers(app: App, *, keep_disks: bool, yes: bool, dry_run: bool) -> 
 def replace_secrets(
     app: App, token_file: Path | None, *, join: bool, yes: bool, dry_run: bool
 ) -> None:
-    from gateway.setup import run  # noqa: PLC0415
-
     start = partial(run.replace_secrets, partial(_read_token, token_file) if join else None)
     _run(app, start, yes, dry_run, advice=_RETURN)
 
@@ -131,7 +120,6 @@ def _run(
     advice: str | None = None,
 ) -> None:
     """`names` returns the machines that the user must name. `advice` is for a token."""
-    from gateway.setup import run  # noqa: PLC0415
 
     def confirm(loss: str) -> None:
         notice(loss)

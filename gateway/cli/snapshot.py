@@ -2,7 +2,7 @@
 """`copygate snapshot ...`: volumes as they were."""
 
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -19,9 +19,7 @@ from gateway.volumes.retention import COUNT_MAX as COUNT_MAX  # noqa: PLC0414
 from gateway.volumes.retention import format_interval, format_rule
 from gateway.volumes.retention import parse_keep as parse_keep  # noqa: PLC0414
 from gateway.volumes.snapshots import find as find  # noqa: PLC0414
-
-if TYPE_CHECKING:
-    from gateway.records import Snapshot
+lazy from gateway.records import Snapshot
 
 merged = union
 _if_uuid = click.option(

@@ -5,7 +5,7 @@ import contextlib
 import os
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -25,9 +25,9 @@ from gateway.health.switch_off import Survey
 from gateway.proto.export_pb2 import GatewayReport
 from gateway.units import format_period, format_size
 from gateway.volumes.attributes import FS_DEFAULT
-
-if TYPE_CHECKING:
-    from gateway.setup.state import Local
+lazy from gateway.setup import state
+lazy from gateway.setup import summary as setup_summary
+lazy from gateway.setup.state import Local
 
 FAILING = 1
 DAMAGED_SHOWN = 10
@@ -73,8 +73,6 @@ def _local_setup() -> Local | None:
     """What setup has stored on this machine. Only root can read it."""
     if not os.access("/var/lib/copygate-setup", os.R_OK):
         return None
-    from gateway.setup import state  # noqa: PLC0415 - slow import
-
     with contextlib.suppress(OSError, ValueError):
         return state.load()
     return None
@@ -85,9 +83,7 @@ def _with_setup(found: Status) -> Status:
     local = _local_setup()
     if not (local and local.machine and local.cluster):
         return found
-    from gateway.setup import summary  # noqa: PLC0415 - slow import
-
-    found = summary.with_former_servers(found, local.cluster)
+    found = setup_summary.with_former_servers(found, local.cluster)
     if not local.cluster.server(local.machine):
         return found
     if local.machine.rebuilds != found.cluster or "backup" in local.cluster.secrets.settings:

@@ -2,7 +2,7 @@
 """What `copygate up` says when it is ready."""
 
 import shlex
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -10,11 +10,9 @@ from gateway.base.results import to_json
 from gateway.cli.daemons import REACHED
 from gateway.standalone.ready import Disk as Disk  # noqa: PLC0414 - its former location
 from gateway.standalone.ready import describe as describe_servers
-
-if TYPE_CHECKING:
-    from gateway.mds.server import MdsServer
-    from gateway.rpc.endpoint import Endpoint
-    from gateway.standalone.plan import Plan
+lazy from gateway.mds.server import MdsServer
+lazy from gateway.rpc.endpoint import Endpoint
+lazy from gateway.standalone.plan import Plan
 
 
 def describe(

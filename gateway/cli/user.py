@@ -10,6 +10,8 @@ from gateway.cli.app import PERIOD, App, pairs, pass_app, setup_log, table
 from gateway.cli.join import notice, show_identity, show_time, show_token
 from gateway.errors import InvalidArgumentError
 from gateway.security.identity import ROLES, find
+lazy from gateway.base.renewal import keep_renewed
+lazy from gateway.daemon import background, lifecycle
 
 _read_option = click.option(
     "--read", multiple=True, metavar="PATH",
@@ -218,9 +220,6 @@ def renew(app: App, watch: bool = False, child: bool = False) -> None:
 
 
 def _watch(app: App, *, child: bool) -> None:
-    from gateway.base.renewal import keep_renewed  # noqa: PLC0415 - imports gRPC
-    from gateway.daemon import background, lifecycle  # noqa: PLC0415
-
     own, address = find(app.identity), app.grpc_address
     if own is None:
         raise InvalidArgumentError(

@@ -2,7 +2,7 @@
 """`copygate volume ...`: the namespace of the MDS."""
 
 import shlex
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
@@ -23,9 +23,7 @@ from gateway.units import format_size
 from gateway.volumes import deletions, namespace
 from gateway.volumes.namespace import DEPTH_MAX as DEPTH_MAX  # noqa: PLC0414 - its former location
 from gateway.volumes.namespace import walk as walk  # noqa: PLC0414 - its former location
-
-if TYPE_CHECKING:
-    from gateway.records import Volume
+lazy from gateway.records import Volume
 
 SHOWN_MAX = 1000
 """Rows for people, if nothing else is said."""

@@ -19,6 +19,7 @@ from gateway.rpc.endpoint import parse_endpoint
 from gateway.textfile import read_secret
 from gateway.units import format_period, parse_period
 from gateway.web.settings import LISTEN, READY, Settings, parse_url
+lazy from gateway.web import server
 
 _FILE = click.Path(path_type=Path, readable=False)  # the subcommands' users need no access
 
@@ -76,7 +77,6 @@ def web(app: App, *, listen: str, url: str | None, child: bool, **options: Any) 
     )
     if not all(map(find_spec, ("fastapi", "jinja2", "uvicorn"))):
         raise ConfigError("the web server needs more packages: pip install 'copygate[web]'")
-    from gateway.web import server  # noqa: PLC0415 - optional
 
     async def run(stopper: Stopper) -> None:
         if child:

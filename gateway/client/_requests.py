@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING
 from gateway.errors import NotFoundError
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.records import PAGE, Volume
+lazy from gateway.proto.export_pb2 import GetExportRequest, ListExportsRequest
+lazy from gateway.proto.iscsi_pb2 import ExportRecord
 
 if TYPE_CHECKING:
     from gateway.client.mds import MdsClient
-    from gateway.proto.export_pb2 import ListExportsRequest
-    from gateway.proto.iscsi_pb2 import ExportRecord
 
 
 def list_request(
@@ -65,8 +65,6 @@ def clients_request(path: str, *, writers: bool) -> ns.FindFileMountPointRequest
 
 def logins_request(path: str) -> ListExportsRequest:
     """Lists the exports, with the logins of the target that has this volume."""
-    from gateway.proto.export_pb2 import ListExportsRequest  # noqa: PLC0415 - slow import
-
     return ListExportsRequest(logins_of=path)
 
 
@@ -74,8 +72,6 @@ async def get_former_export(
     mds: MdsClient, path: str, *, as_before: bool = False
 ) -> ExportRecord | None:
     """The settings for a new export of a volume; see GetExportRequest.former_of."""
-    from gateway.proto.export_pb2 import GetExportRequest  # noqa: PLC0415 - slow import
-
     try:
         reply = await mds.call(GetExportRequest(iqn="", former_of=path, as_before=as_before))
     except NotFoundError:  # also from a server of an earlier release

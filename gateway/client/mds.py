@@ -9,7 +9,7 @@ from collections.abc import Callable, Coroutine, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
@@ -42,10 +42,7 @@ from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import shared_state_pb2 as ss
 from gateway.records import PAGE, Snapshot, Volume, check_range, describe_client, mark
 from gateway.rpc.curvebs import RECYCLE_BIN, ROOT_OWNER, sign
-
-if TYPE_CHECKING:
-    from gateway.proto.calls import AsyncCall
-
+lazy from gateway.proto.calls import AsyncCall
 
 __all__ = ["PAGE", "MdsClient", "Snapshot", "SnapshotPage", "Volume", "Volumes", "describe_client"]
 

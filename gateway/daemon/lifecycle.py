@@ -11,6 +11,8 @@ import sys
 from collections.abc import Callable, Coroutine
 from typing import Any
 
+lazy import uvloop
+
 from gateway.daemon import background
 from gateway.errors import CopygateError
 from gateway.rpc.sockets import raise_open_files
@@ -111,8 +113,6 @@ def tell_systemd(notify_socket: str, what: str) -> None:
 
 
 def _new_uvloop() -> asyncio.AbstractEventLoop:
-    import uvloop  # noqa: PLC0415 - most commands do not need it
-
     return uvloop.new_event_loop()
 
 

@@ -28,6 +28,8 @@ from gateway.fs.service import ownership
 from gateway.proto import fs_pb2 as pb
 from gateway.volume_rules import Operation
 from gateway.volumes import permission
+lazy from gateway.backup import s3_settings
+lazy from gateway.fs.data import objects
 
 
 @dataclass(frozen=True)
@@ -48,9 +50,6 @@ class Place:
         if system.stage_bytes and self.data is None:
             raise InvalidArgumentError("--stage requires --data")
         if self.data is not None:
-            from gateway.backup import s3_settings  # noqa: PLC0415 - slow import
-            from gateway.fs.data import objects  # noqa: PLC0415
-
             if self.pool is not None and not system.stage_bytes:
                 raise InvalidArgumentError("--pool and --data exclude each other without --stage")
             system.data = objects.normal_form(self.data)
@@ -78,8 +77,6 @@ def creating(
             )
         try:
             if system.data:
-                from gateway.fs.data import objects  # noqa: PLC0415 - slow import
-
                 if wanted.stage_bytes:
                     stage.turn_on(cluster, link, wanted.stage_bytes, wanted.pool)
                 elif system.stage_id:  # of an interrupted attempt
@@ -128,8 +125,6 @@ def delete(
         if not keep_data and (system.ownership.is_copy or system.volume_claim.is_foreign):
             raise FencedError(ownership.refusal_of(system), hint=ownership.hint_for(system))
         if system.data and not keep_data and system.state == pb.FileSystem.READY:
-            from gateway.fs.data import objects  # noqa: PLC0415 - slow import
-
             objects.claim(system, cluster)  # before anything is changed
         _mark_deleted(link, system, force=force)
         if system.data and not system.volume_claim.is_foreign:
@@ -177,8 +172,6 @@ def _mark_deleted(link: BlockingLink, system: pb.FileSystem, *, force: bool) -> 
 
 def _destroy_data(cluster: Session, system: pb.FileSystem) -> None:
     if system.data:
-        from gateway.fs.data import objects  # noqa: PLC0415 - slow import
-
         objects.destroy(system, cluster)
     else:
         volume.destroy(cluster, system)

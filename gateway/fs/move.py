@@ -16,6 +16,7 @@ from gateway.fs.manage import open_link
 from gateway.fs.report import FileSystemInfo, info_of
 from gateway.fs.service.systems import LASTING
 from gateway.proto import fs_pb2 as pb
+lazy from gateway.fs.data import objects
 
 BRIEF_S = 3.0
 """The services undo a failed move by themselves, so the command does not insist."""
@@ -55,8 +56,6 @@ def _changing(name: str) -> BusyError:
 def _claim(cluster: Session, at: BlockingLink, system: pb.FileSystem) -> None:
     """Outdates the copies of the record so far. The services cannot reach the objects."""
     if system.data and system.state == pb.FileSystem.READY:
-        from gateway.fs.data import objects  # noqa: PLC0415 - slow import
-
         try:
             objects.claim(system, cluster)
         except CopygateError as error:

@@ -45,6 +45,8 @@ from gateway.redundancy import tolerated_failures, two_replicas_warning
 from gateway.rpc.endpoint import host_of
 from gateway.security.identity import Identity
 from gateway.units import format_size
+lazy from gateway.client.link import identity_for
+lazy from gateway.health import expiry
 
 __all__ = ["MISSED_SHOWN", "Status", "describe", "describe_pools", "status"]
 
@@ -54,8 +56,6 @@ NEARLY_FULL_SHOWN = 3
 
 def status(session: Session) -> Status:
     """Returns the health, capacity, servers and clients of the cluster, as this client sees it."""
-    from gateway.client.link import identity_for  # noqa: PLC0415 - imports gRPC
-
     report = session.call(cl.ClusterStatusRequest(conditions=True))
     servers = loop.wait(session.client.servers())
     identity = identity_for(session.grpc_address, session.identity)
@@ -84,8 +84,6 @@ def certificate_warnings(report: cl.ClusterStatusResponse, identity: Identity | 
     """The warnings of the status that concern certificates. `identity` is the caller's."""
     if not report.security.has_authority:  # the default identity may be of another cluster
         return []
-    from gateway.health import expiry  # noqa: PLC0415 - imports cryptography
-
     return expiry.warnings(report, identity)
 
 

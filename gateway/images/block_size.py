@@ -1,18 +1,14 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Takes a volume's logical block size from its content, where no record has followed the data."""
 
-from typing import TYPE_CHECKING
-
 from gateway.errors import BusyError, CopygateError, OperationCancelledError, UnsupportedError
 from gateway.images import sectors
 from gateway.proto.cluster_pb2 import SetBlockSizeRequest
 from gateway.volume_rules import Operation
 from gateway.volumes import namespace, permission
-
-if TYPE_CHECKING:
-    from gateway.base.progress import Monitor
-    from gateway.base.session import Session
-    from gateway.core import Volume
+lazy from gateway.base.progress import Monitor
+lazy from gateway.base.session import Session
+lazy from gateway.core import Volume
 
 TIMEOUT_S = 10.0
 

@@ -15,6 +15,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import IO, Any
 
+lazy import cffi
+
 from gateway import cancellation
 from gateway.errors import ConfigError
 from gateway.images.disk import Range
@@ -152,8 +154,6 @@ def create(path: Path, disk_format: str, size: int) -> None:
 @functools.cache
 def _libnbd() -> tuple[Any, Any]:
     """cffi's interface and the library. libnbd's own binding is not in a virtual environment."""
-    import cffi  # noqa: PLC0415 - slow import
-
     ffi = cffi.FFI()
     ffi.cdef(LIBNBD_FUNCTIONS)
     try:

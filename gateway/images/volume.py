@@ -5,16 +5,13 @@ import contextlib
 from collections.abc import Callable, Generator, Iterable, Iterator
 from concurrent.futures import Future
 from itertools import chain, dropwhile, islice, takewhile
-from typing import TYPE_CHECKING
 
 from gateway.base.progress import Monitor
 from gateway.base.streams import parallel, workers
 from gateway.images.disk import CHUNK, ZEROS, Disk, Range, data_runs
 from gateway.volumes import scanning
-
-if TYPE_CHECKING:
-    from gateway.core import Volume
-    from gateway.volumes.salvage import Salvage
+lazy from gateway.core import Volume
+lazy from gateway.volumes.salvage import Salvage
 
 _GIB = 1 << 30
 _RANGES_KEPT = 20_000

@@ -8,7 +8,6 @@ import os
 import socket
 from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from gateway.base.session import Session
 from gateway.client._capabilities import Capability, learn
@@ -16,12 +15,15 @@ from gateway.daemon.run_folder import named_folder
 from gateway.errors import ConfigError, CopygateError, InvalidArgumentError, reason_of
 from gateway.security.identity import find, replace_file
 from gateway.textfile import PASSWORD_VARIABLE, read_text
-
-if TYPE_CHECKING:
-    from gateway.daemon.metrics import Page
-    from gateway.iscsi.gateway import Gateway
-    from gateway.iscsi.records import Access
-    from gateway.rpc.endpoint import Endpoint
+lazy from gateway.base.renewal import keep_renewed, renew_if_due
+lazy from gateway.client.mds import MdsClient
+lazy from gateway.daemon import background
+lazy from gateway.daemon.metrics import Page, reached
+lazy from gateway.iscsi import records, rules
+lazy from gateway.iscsi.gateway import Gateway
+lazy from gateway.iscsi.records import Access
+lazy from gateway.iscsi.rules import check_gateway
+lazy from gateway.rpc.endpoint import Endpoint
 
 log = logging.getLogger("gateway.iscsi")
 
@@ -54,8 +56,6 @@ def default_gateway() -> str:
 
 
 def _read_name(path: Path) -> str:
-    from gateway.iscsi.rules import check_gateway  # noqa: PLC0415
-
     return check_gateway(read_text(path, "the gateway's name").strip())
 
 
@@ -64,8 +64,6 @@ def keep_name(path: Path) -> str:
 
     The export records name their gateways, so a gateway with a new name would serve nothing.
     """
-    from gateway.iscsi.rules import check_gateway  # noqa: PLC0415
-
     if os.path.exists(path):  # noqa: PTH110 - never raises
         try:
             return _read_name(path)
@@ -86,8 +84,6 @@ def keep_name(path: Path) -> str:
 
 def access_of(app: Session, gateway: str, timeout: str | None = None) -> Access:
     """How the gateway's modules reach the store."""
-    from gateway.iscsi import records, rules  # noqa: PLC0415 - imports protobuf
-
     password = app.root_password_file
     path = str(password.absolute()) if password is not None else None
     found = find(app.identity, "gateway")
@@ -120,11 +116,6 @@ async def running(
 ) -> AsyncIterator[Gateway]:
     """A gateway in this event loop, with its metrics in `page`, which is served at `metrics`; ended
     at the end."""
-    from gateway.client.mds import MdsClient  # noqa: PLC0415
-    from gateway.daemon import background  # noqa: PLC0415
-    from gateway.daemon.metrics import reached  # noqa: PLC0415
-    from gateway.iscsi.gateway import Gateway  # noqa: PLC0415
-
     password = await asyncio.to_thread(app.root_password)
     found, address = Capability.SERVICES, await asyncio.to_thread(app.find_server)
     with contextlib.suppress(CopygateError):  # the gateway waits for an MDS that is down
@@ -138,8 +129,6 @@ async def running(
             )
         )
         if identity := find(access.identity):
-            from gateway.base.renewal import keep_renewed, renew_if_due  # noqa: PLC0415
-
             await renew_if_due(identity, app.grpc_address)  # it may not be valid yet
             task = background.start(keep_renewed(identity, app.grpc_address), "certificate renewal")
             stack.push_async_callback(background.stop, task)

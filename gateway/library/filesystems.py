@@ -17,6 +17,7 @@ from gateway.fs.report import FileSystemInfo, info_of
 from gateway.proto import fs_pb2 as pb
 from gateway.units import parse_period, parse_size
 from gateway.volumes.names import listed
+lazy from gateway.fs.relocation import set_endpoint, take_over
 
 
 class FileSystems:
@@ -86,8 +87,6 @@ class FileSystems:
         change = pb.Configure(fields=[field for field in given if given[field] is not None])
         change.values.capacity, change.values.trash_s = _bytes(capacity), _seconds(trash)
         if (endpoint, region) != (None, None):
-            from gateway.fs.relocation import set_endpoint  # noqa: PLC0415 - slow import
-
             monitor = Monitor(progress, cancel)
             set_endpoint(self._session, name, endpoint, region, force=force, monitor=monitor)
         with manage.open_link(self._session, name) as link:
@@ -119,8 +118,6 @@ class FileSystems:
 
         `if_uuid` is as in `delete`.
         """
-        from gateway.fs.relocation import take_over  # noqa: PLC0415 - slow import
-
         take_over(self._session, name, if_uuid)
         return self.get(name)
 

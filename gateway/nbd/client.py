@@ -5,7 +5,6 @@ import socket
 import struct
 from dataclasses import dataclass, replace
 from types import TracebackType
-from typing import TYPE_CHECKING
 
 from gateway.errors import (
     AccessError,
@@ -19,10 +18,9 @@ from gateway.errors import (
 from gateway.nbd import protocol as nbd
 from gateway.rpc.endpoint import Endpoint
 from gateway.rpc.sockets import keep_alive
-
-if TYPE_CHECKING:
-    from gateway.nbd.tls import Tls
-    from gateway.nbd.tunnel import Tunnel
+lazy from gateway.nbd.gnutls import TlsError
+lazy from gateway.nbd.tls import Tls
+lazy from gateway.nbd.tunnel import Tunnel
 
 READ_ONLY = 1 << 1
 """Of an export's flags."""
@@ -98,9 +96,6 @@ class Connection:
         self._send(struct.pack(">I", nbd.FIXED_NEWSTYLE | nbd.NO_ZEROES))
 
     def _start_tls(self, tls: Tls) -> None:
-        from gateway.nbd.gnutls import TlsError  # noqa: PLC0415 - the compiled part
-        from gateway.nbd.tunnel import Tunnel  # noqa: PLC0415
-
         self._send(nbd.pack_option(nbd.OPT_STARTTLS))
         if self._reply(nbd.OPT_STARTTLS)[0] != nbd.REP_ACK:
             raise AccessError(

@@ -20,6 +20,7 @@ from gateway.nbd.tls import Tls
 from gateway.nbd.upgrade import Legacy, inherit, inherit_relay, reason_file, take_requests, upgrade
 from gateway.rpc.endpoint import Endpoint
 from gateway.security import identity as identities
+lazy from gateway.base.renewal import keep_renewed
 
 
 def start_server(
@@ -164,6 +165,4 @@ async def serve(
 
 
 async def _renew(identity: identities.Identity, session: Session) -> None:
-    from gateway.base.renewal import keep_renewed  # noqa: PLC0415 - imports gRPC
-
     await keep_renewed(identity, session.grpc_address)

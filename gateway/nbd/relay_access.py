@@ -7,7 +7,8 @@ import hmac
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING
+
+lazy from cryptography import x509
 
 from gateway.errors import AccessError, CopygateError
 from gateway.nbd.gnutls import TlsSession
@@ -16,10 +17,9 @@ from gateway.nbd.relay_stream import Stream
 from gateway.nbd.tls import CredentialFiles, read_keys
 from gateway.security import scope as scopes
 from gateway.security.identity import Identity, describe
-
-if TYPE_CHECKING:
-    from gateway.client.mds import MdsClient
-    from gateway.client.security import SecurityClient
+lazy from gateway.client import mds, security
+lazy from gateway.client.mds import MdsClient
+lazy from gateway.client.security import SecurityClient
 
 ALL_VOLUMES = frozenset({"admin", "gateway"})
 REWRITE_S = 0.5
@@ -55,8 +55,6 @@ class Access:
         self._mds: MdsClient | None = None
         self._users: SecurityClient | None = None
         if settings.tls.kind == "cluster":
-            from gateway.client import mds, security  # noqa: PLC0415 - imports gRPC
-
             identity = Identity(Path(settings.tls.path))
             self._users = security.SecurityClient(settings.mds_grpc, identity)
             self._mds = mds.MdsClient(
@@ -133,8 +131,6 @@ def presented_name(session: TlsSession) -> str:
     """The name of the client's key or in its certificate. A failed handshake proves neither."""
     if not session.peer_certificate:
         return session.peer_user
-    from cryptography import x509  # noqa: PLC0415 - slow to import
-
     try:
         subject = x509.load_der_x509_certificate(session.peer_certificate).subject
         names = subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)

@@ -5,16 +5,14 @@ import os
 import re
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Literal
+from typing import Literal
 
 from gateway.errors import ConfigError, InvalidArgumentError
 from gateway.security import identity as identities
 from gateway.security import pem
 from gateway.textfile import TEXT_MAX, read_bytes, read_text
-
-if TYPE_CHECKING:
-    from gateway.base.session import Session
-    from gateway.nbd.gnutls import Credentials
+lazy from gateway.base.session import Session
+lazy from gateway.nbd.gnutls import Credentials
 
 Side = Literal["server", "client"]
 
@@ -140,8 +138,6 @@ class CredentialFiles:
 
     def load(self) -> Credentials:
         """Raises ConfigError."""
-        from gateway.nbd.gnutls import Credentials  # noqa: PLC0415 - the compiled part
-
         is_psk = self._tls.kind == "psk"
         contents = self._keys() if is_psk else self._certificates()
         if self._loaded is None or contents != self.contents:

@@ -13,6 +13,7 @@ from gateway.proto.timeline_pb2 import GetTimelineRequest, GetTimelineResponse
 from gateway.report import history
 from gateway.report.history import DAY_S, moment
 from gateway.report.result import Backups, Certificates, ChunkserverScrub, DailyReport, Fault
+lazy from gateway.client.link import identity_for
 
 SETTLE_S = 45
 _POLL_S = 0.5
@@ -100,8 +101,6 @@ def _backups(status: Status) -> Backups:
 
 
 def _certificates(session: Session, response: ClusterStatusResponse) -> Certificates | None:
-    from gateway.client.link import identity_for  # noqa: PLC0415 - imports gRPC
-
     if not response.HasField("certificates"):
         return None
     told, identity = response.certificates, identity_for(session.grpc_address, session.identity)

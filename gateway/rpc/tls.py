@@ -5,12 +5,10 @@ import asyncio
 import contextlib
 import os
 import ssl
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from gateway import syscalls
-
-if TYPE_CHECKING:
-    from gateway.security.identity import Identity
+lazy from gateway.security.identity import Identity
 
 HANDSHAKE_RECORD = 0x16
 RECORD_MAX = 16 << 10

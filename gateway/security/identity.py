@@ -15,13 +15,15 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING
+
+lazy from cryptography import x509
+lazy from cryptography.exceptions import UnsupportedAlgorithm
+lazy from cryptography.hazmat.primitives.serialization import load_pem_private_key
+lazy from cryptography.x509 import Certificate
+lazy from cryptography.x509.oid import NameOID
 
 from gateway.errors import ConfigError, reason_of
 from gateway.security import pem
-
-if TYPE_CHECKING:
-    from cryptography.x509 import Certificate
 
 log = logging.getLogger(__name__)
 
@@ -77,9 +79,6 @@ def server_name(role: str) -> str:
 
 def describe(certificate: bytes) -> Principal:
     """Parses a DER or PEM certificate without verifying it. Raises ValueError."""
-    from cryptography import x509  # noqa: PLC0415
-    from cryptography.x509.oid import NameOID  # noqa: PLC0415
-
     is_pem = certificate.lstrip().startswith(b"-----")
     load = x509.load_pem_x509_certificate if is_pem else x509.load_der_x509_certificate
     parsed = load(certificate)
@@ -300,10 +299,6 @@ def _naming(name: str) -> Iterator[None]:
 
 
 def _parse(own: bytes, authorities: bytes) -> Material:
-    from cryptography import x509  # noqa: PLC0415
-    from cryptography.exceptions import UnsupportedAlgorithm  # noqa: PLC0415
-    from cryptography.hazmat.primitives.serialization import load_pem_private_key  # noqa: PLC0415
-
     malformed = ValueError, TypeError, KeyError, UnsupportedAlgorithm, x509.InvalidVersion
     with _naming(PEM_FILE):
         certificate, key = pem.extract(own, pem.CERTIFICATE)[0], pem.extract(own, pem.KEY)[0]

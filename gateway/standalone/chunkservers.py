@@ -12,15 +12,12 @@ from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from gateway.daemon.child import Launch, Supervisor, end_orphan, relay_log
 from gateway.errors import CopygateError, InvalidArgumentError, UnavailableError
 from gateway.rpc.endpoint import PORT_MAX, parse_endpoint
-
-if TYPE_CHECKING:
-    from gateway.client.mds import MdsClient
-    from gateway.proto.cluster_pb2 import ChunkserverStatus
+lazy from gateway.client.mds import MdsClient
+lazy from gateway.proto.cluster_pb2 import ChunkserverStatus
 
 log = logging.getLogger("gateway.up")
 

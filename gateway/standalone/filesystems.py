@@ -8,7 +8,6 @@ import sys
 from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from gateway.base.session import Session
 from gateway.chunkserver.access import option_of
@@ -16,9 +15,10 @@ from gateway.daemon.child import Launch, Supervisor, relay_log
 from gateway.daemon.run_folder import RunFolder
 from gateway.standalone.plan import Plan
 from gateway.volumes.attributes import FS_DEFAULT, FS_WANTED
-
-if TYPE_CHECKING:
-    from gateway.mds.server import MdsServer
+lazy from gateway.daemon.metrics import fetch
+lazy from gateway.mds.server import MdsServer
+lazy from gateway.mds.store import Space
+lazy from gateway.mds.volumes.file_services import registered
 
 log = logging.getLogger(__name__)
 
@@ -40,9 +40,6 @@ class FileService:
 
     async def start(self) -> None:
         """Returns at once. Clients wait for the service, and repeat their request for it."""
-        from gateway.mds.store import Space  # noqa: PLC0415
-        from gateway.mds.volumes.file_services import registered  # noqa: PLC0415 - loaded with the MDS
-
         assert self._mds.term is not None  # noqa: S101 - without etcd, it leads from its start
         store, folder = self._mds.term.service.context.store, self._plan.folder / "fs"
         store.listen(Space.ATTRIBUTES, self._on_attributes)
@@ -82,8 +79,6 @@ class FileService:
         )
         self._supervisor.keep_trying()
         if self._mds.metrics is not None:
-            from gateway.daemon.metrics import fetch  # noqa: PLC0415 - slow import
-
             self._mds.page.add("fs", partial(fetch, self._metrics))
 
     def _command(self) -> list[str]:

@@ -3,22 +3,16 @@
 
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+lazy from contextlib import AsyncExitStack
 
 from gateway.rpc.endpoint import Endpoint, parse_endpoint
-
-if TYPE_CHECKING:
-    from contextlib import AsyncExitStack
-
-    from gateway.daemon.metrics import Page
-    from gateway.daemon.run_folder import RunFolder
-    from gateway.standalone.ready import Disk
+lazy from gateway.daemon.metrics import Page, fetch
+lazy from gateway.daemon.run_folder import RunFolder
+lazy from gateway.standalone.ready import Disk
 
 
 def add_chunkservers(page: Page, disks: list[Disk]) -> None:
     """They tell theirs where they serve chunks. Those that others reach are asked themselves."""
-    from gateway.daemon.metrics import fetch  # noqa: PLC0415
-
     for number, disk in enumerate(disks, 1):
         endpoint = parse_endpoint(disk.address)
         if endpoint.is_unix:
@@ -27,8 +21,6 @@ def add_chunkservers(page: Page, disks: list[Disk]) -> None:
 
 def add_nbd(page: Page, sockets: RunFolder, stack: AsyncExitStack) -> Endpoint:
     """Returns where the NBD server's IO core is to tell what it counts: a socket for us alone."""
-    from gateway.daemon.metrics import fetch  # noqa: PLC0415
-
     endpoint = sockets.endpoint("nbd.metrics")
     stack.callback(Path(endpoint.path).unlink, missing_ok=True)
     page.add("nbd", partial(fetch, endpoint))

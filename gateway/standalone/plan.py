@@ -16,6 +16,9 @@ from gateway.rpc.endpoint import Endpoint, parse_endpoint, parse_listen
 from gateway.security.identity import Identity
 from gateway.standalone import chunkservers
 from gateway.units import parse_size
+lazy from gateway.fs.service import addresses
+lazy from gateway.iscsi import rules
+lazy from gateway.iscsi.launch import find_module, find_tgtd
 
 NO_CHUNKSERVER = "no-chunkserver"
 """A marker file in the data directory. It keeps a restart from adding a chunkserver by accident."""
@@ -167,8 +170,6 @@ def _check_volumes(plan: Plan, *, is_new: bool) -> None:
 
 
 def _check_fs_listen(plan: Plan, identity: Identity | None) -> None:
-    from gateway.fs.service import addresses  # noqa: PLC0415
-
     if plan.mds_listen is None:
         raise InvalidArgumentError(
             "--fs-listen requires --mds-listen", hint="mounts find the service through the MDS"
@@ -184,9 +185,6 @@ def _check_fs_listen(plan: Plan, identity: Identity | None) -> None:
 
 def _check_iscsi(text: str, allow_remote: bool) -> str:
     """Checks --iscsi before anything is started; "" stands for the default portal."""
-    from gateway.iscsi import rules  # noqa: PLC0415
-    from gateway.iscsi.launch import find_module, find_tgtd  # noqa: PLC0415
-
     find_tgtd()
     find_module()
     if not text:

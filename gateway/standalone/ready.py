@@ -5,16 +5,13 @@ import os
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TYPE_CHECKING
 
 from gateway.base.results import NOT_IN_JSON
 from gateway.chunkserver.access import authenticates
 from gateway.nbd.nbdkit import nbd_uri
-
-if TYPE_CHECKING:
-    from gateway.mds.server import MdsServer
-    from gateway.rpc.endpoint import Endpoint
-    from gateway.standalone.plan import Plan
+lazy from gateway.mds.server import MdsServer
+lazy from gateway.rpc.endpoint import Endpoint
+lazy from gateway.standalone.plan import Plan
 
 
 @dataclass(frozen=True)

@@ -10,7 +10,6 @@ import time
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from gateway.base.session import Session
 from gateway.chunkserver.access import option_of
@@ -30,9 +29,15 @@ from gateway.standalone.filesystems import FileService
 from gateway.standalone.plan import Plan
 from gateway.standalone.ready import Disk, Ready, describe
 from gateway.standalone.volumes import ensure_volumes, serve_iscsi
-
-if TYPE_CHECKING:
-    from gateway.mds.server import MdsServer
+lazy from gateway.chunkserver import engine
+lazy from gateway.chunkserver.full_disk import with_space
+lazy from gateway.chunkserver.host import SCRUB_RATE, Host, Settings, open_engine
+lazy from gateway.client.mds import MdsClient
+lazy from gateway.mds.config import MdsConfig
+lazy from gateway.mds.copysets import pool
+lazy from gateway.mds.server import MdsServer
+lazy from gateway.nbd.host import start_relay, start_server
+lazy from gateway.standalone.web import serve_web
 
 log = logging.getLogger("gateway.up")
 
@@ -47,9 +52,6 @@ async def start(session: Session, plan: Plan, stack: contextlib.AsyncExitStack) 
     """
     began = time.monotonic()
     # Imported here: a start that fails for an option should not wait for gRPC.
-    from gateway.mds.config import MdsConfig  # noqa: PLC0415
-    from gateway.mds.server import MdsServer  # noqa: PLC0415
-
     sockets = stack.enter_context(run_folder(plan.folder, plan.group))
     sock = endpoint = None
     pidfile = plan.folder / "nbdkit.pid"
@@ -89,8 +91,6 @@ async def start(session: Session, plan: Plan, stack: contextlib.AsyncExitStack) 
     await file_service.start()
     nbdkit_pid = None
     if sock is not None and plan.plugin is None:
-        from gateway.nbd.host import start_relay, start_server  # noqa: PLC0415 - the compiled part
-
         export = _export(local, plan, None)
         if plan.nbd_tls is not None:
             sock = await start_relay(
@@ -118,8 +118,6 @@ async def start(session: Session, plan: Plan, stack: contextlib.AsyncExitStack) 
     iscsi = await serve_iscsi(local, plan, stack, mds) if plan.iscsi is not None else None
     ready = describe(plan, mds, disks, endpoint)
     if plan.web is not None:
-        from gateway.standalone.web import serve_web  # noqa: PLC0415 - slow import
-
         ready = await serve_web(local, plan, ready, stack)
     seconds = round(time.monotonic() - began, 3)
     return replace(ready, iscsi=iscsi, nbdkit_pid=nbdkit_pid, seconds=seconds)
@@ -152,8 +150,6 @@ async def _start_disks(
 
 async def _own_chunkservers(plan: Plan, mds: MdsServer) -> int:
     """How many chunkservers this data directory has. `copygate pool set` does not change that."""
-    from gateway.mds.copysets import pool  # noqa: PLC0415
-
     if (plan.folder / "chunkserver").exists() and not (plan.folder / "chunkserver-1").exists():
         return 1  # also if recovered metadata does not know how the cluster began
     assert mds.term is not None  # noqa: S101 - without etcd, it leads from its start
@@ -164,10 +160,6 @@ async def _start_disk(
     plan: Plan, sockets: RunFolder, mds: MdsServer, stack: contextlib.AsyncExitStack
 ) -> list[Disk]:
     """One chunkserver in this process."""
-    from gateway.chunkserver import engine  # noqa: PLC0415
-    from gateway.chunkserver.full_disk import with_space  # noqa: PLC0415
-    from gateway.chunkserver.host import SCRUB_RATE, Host, Settings, open_engine  # noqa: PLC0415
-
     settings = Settings(
         folder=plan.folder / "chunkserver",
         listen=plan.chunkserver_listen or chunkserver_socket(sockets),
@@ -193,8 +185,6 @@ async def _start_chunkservers(
     plan: Plan, sockets: RunFolder, mds: MdsServer, stack: contextlib.AsyncExitStack, count: int
 ) -> list[Disk]:
     """Several chunkservers, in processes of their own."""
-    from gateway.client.mds import MdsClient  # noqa: PLC0415
-
     client = await stack.enter_async_context(
         MdsClient(mds.grpc_address, identity=option_of(plan.identity))
     )

@@ -6,7 +6,6 @@ import contextlib
 import logging
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from gateway.base.session import Session
 from gateway.chunkserver.identity import Identity
@@ -18,9 +17,9 @@ from gateway.daemon.run_folder import (
     stores,
 )
 from gateway.rpc.endpoint import Endpoint
-
-if TYPE_CHECKING:
-    from gateway.chunkserver.host import Host, Settings
+lazy from gateway.chunkserver.full_disk import with_space
+lazy from gateway.chunkserver.host import Host, Settings, open_engine
+lazy from gateway.daemon.metrics import Page, reached, serving
 
 log = logging.getLogger("gateway.cli")  # the name that log lines have always had
 
@@ -35,10 +34,6 @@ async def start(
     An empty `settings.listen` selects a Unix socket in the run directory. `settings.mds_grpc` and
     `settings.metrics` are set from `session` and `metrics`.
     """
-    from gateway.chunkserver.full_disk import with_space  # noqa: PLC0415
-    from gateway.chunkserver.host import Host, open_engine  # noqa: PLC0415 - the compiled part
-    from gateway.daemon.metrics import Page, reached, serving  # noqa: PLC0415
-
     listen = settings.listen or chunkserver_socket(
         stack.enter_context(run_folder(settings.folder, settings.group))
     )

@@ -6,7 +6,6 @@ import contextlib
 import logging
 from collections.abc import Callable, Iterator
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
 from gateway.base.session import Session
 from gateway.daemon.folder import exclusive, make_folder
@@ -17,19 +16,18 @@ from gateway.standalone.ready import IscsiVolume
 from gateway.units import format_size
 from gateway.volumes import namespace
 from gateway.volumes.names import volume_path
-
-if TYPE_CHECKING:
-    from gateway.iscsi.records import Change
-    from gateway.mds.server import MdsServer
-    from gateway.proto.iscsi_pb2 import ExportRecord
+lazy from gateway.client.mds import MdsClient
+lazy from gateway.iscsi import control, export_records, records, rules
+lazy from gateway.iscsi.export_records import list_exports, put_change
+lazy from gateway.iscsi.records import Change
+lazy from gateway.mds.server import MdsServer
+lazy from gateway.proto.iscsi_pb2 import ExportRecord
 
 log = logging.getLogger("gateway.up")
 
 
 async def _with_cluster[T](session: Session, work: Callable[[Session], T]) -> T:
     """Runs blocking library code in a thread."""
-    from gateway.client.mds import MdsClient  # noqa: PLC0415 - imports gRPC
-
     password = session.root_password()
     async with MdsClient(session.grpc_address, owner=session.owner, root_password=password) as mds:
         return await asyncio.to_thread(work, session.through(mds))
@@ -65,8 +63,6 @@ async def serve_iscsi(
     session: Session, plan: Plan, stack: contextlib.AsyncExitStack, mds: MdsServer
 ) -> dict[str, IscsiVolume]:
     """Records the missing exports and runs the gateway; returns volume -> how it is served."""
-    from gateway.iscsi import control, export_records  # noqa: PLC0415
-
     access = access_of(session, keep_name(plan.folder / NAME_FILE), plan.timeout)
     revision = await _with_cluster(
         session, lambda cluster: _record_exports(cluster, plan, access.gateway)
@@ -97,9 +93,6 @@ async def serve_iscsi(
 
 def _record_exports(session: Session, plan: Plan, gateway: str) -> int:
     """Returns the revision of the records. Only --read-only changes an export that exists."""
-    from gateway.iscsi import records, rules  # noqa: PLC0415 - imports protobuf
-    from gateway.iscsi.export_records import list_exports, put_change  # noqa: PLC0415
-
     address, port = rules.parse_portal(plan.iscsi or records.DEFAULT_ADDRESS)
     for index, (name, _size) in enumerate(plan.volumes):
         path = volume_path(name)
@@ -128,8 +121,6 @@ def _record_exports(session: Session, plan: Plan, gateway: str) -> int:
 
 def _create_export(session: Session, change: Change) -> None:
     """A volume that is a replica or cannot be read does not keep the others from being served."""
-    from gateway.iscsi.export_records import put_change  # noqa: PLC0415 - imports protobuf
-
     try:
         size = put_change(session, change).detected_block_size
     except ConfigError, ExistsError, InvalidArgumentError:

@@ -10,7 +10,8 @@ import math
 import secrets
 import time
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any
+lazy from collections.abc import Iterable
 
 from gateway import cancellation
 from gateway.base.streams import Rate
@@ -31,14 +32,10 @@ from gateway.units import format_size
 from gateway.volumes import namespace, snapshots, space
 from gateway.volumes.names import MARK
 from gateway.volumes.space import DEFAULT_POOL
-
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-
-    from gateway.base.progress import Monitor
-    from gateway.base.session import Session
-    from gateway.core import Client, Volume
-    from gateway.proto.nameserver2_pb2 import FileInfo
+lazy from gateway.base.progress import Monitor
+lazy from gateway.base.session import Session
+lazy from gateway.core import Client, Volume
+lazy from gateway.proto.nameserver2_pb2 import FileInfo
 
 POLL_S = 0.2
 CHECKPOINT_S = 2.0

@@ -3,7 +3,7 @@
 
 import contextlib
 from collections.abc import Generator
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from gateway.backup.layout import intersection, union
 from gateway.backup.turns import Turns
@@ -11,10 +11,8 @@ from gateway.base.streams import Rate, parallel
 from gateway.transfer.rollback import write_differences
 from gateway.transfer.steps import Step, Steps
 from gateway.volumes import scanning
-
-if TYPE_CHECKING:
-    from gateway.base.progress import Monitor
-    from gateway.core import Volume
+lazy from gateway.base.progress import Monitor
+lazy from gateway.core import Volume
 
 STREAMS = 16
 

@@ -15,7 +15,8 @@ import time
 from collections.abc import Generator, Iterable, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
+lazy from collections.abc import Callable
 
 from gateway.backup.layout import Range, intersection, union
 from gateway.backup.operations import volume_pools
@@ -40,15 +41,12 @@ from gateway.volume_rules import Operation
 from gateway.volumes import namespace, permission, rewriting, scanning, snapshots
 from gateway.volumes.names import BLOCK_SIZE_4KN, MARK, block_size_warning, torn_warning
 from gateway.volumes.writing import open_for_writing
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from gateway.base.session import Session
-    from gateway.client.mds import Volume as VolumeRecord
-    from gateway.core import Client, Volume
-    from gateway.proto.nameserver2_pb2 import SnapshotSchedule
-    from gateway.records import Snapshot
+lazy from gateway.base.session import Session
+lazy from gateway.client.mds import Volume as VolumeRecord
+lazy from gateway.core import Client, Volume
+lazy from gateway.mds.volumes.schedule import expired
+lazy from gateway.proto.nameserver2_pb2 import SnapshotSchedule
+lazy from gateway.records import Snapshot
 
 FOLDER = REPLICAS
 KEEP, LAST = "-keep", "-last"
@@ -398,8 +396,6 @@ def obsolete(older: Sequence[str], keep: Sequence[SnapshotSchedule.Keep] | None)
 
     Without rules, these are only the states that no run with rules has decided to keep.
     """
-    from gateway.mds.volumes.schedule import expired  # noqa: PLC0415
-
     if keep is not None:
         places = expired([int(taken(name).timestamp() * 1e6) for name in older], keep)
         return [older[place] for place in sorted(places)]

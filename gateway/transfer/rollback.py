@@ -4,7 +4,6 @@ volume has changed since, and writes what differs."""
 
 import contextlib
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 from uuid import UUID
 
 from gateway.backup.layout import Range, intersection, union
@@ -18,12 +17,10 @@ from gateway.volume_rules import Operation
 from gateway.volumes import namespace, permission, rewriting, scanning, snapshots, space, usage
 from gateway.volumes.names import MARK, torn_warning
 from gateway.volumes.writing import open_for_writing
-
-if TYPE_CHECKING:
-    from gateway.base.progress import Monitor
-    from gateway.base.session import Session
-    from gateway.core import Volume
-    from gateway.records import Snapshot
+lazy from gateway.base.progress import Monitor
+lazy from gateway.base.session import Session
+lazy from gateway.core import Volume
+lazy from gateway.records import Snapshot
 
 BLOCK = 4096
 PIECE = 1 << 20

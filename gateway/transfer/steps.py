@@ -2,14 +2,12 @@
 """Divides the ranges that a replication or a move has to copy into steps."""
 
 from collections.abc import Iterator, Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from gateway.backup.layout import Range, intersection
 from gateway.volumes import scanning
-
-if TYPE_CHECKING:
-    from gateway.base.progress import Monitor
-    from gateway.core import Volume
+lazy from gateway.base.progress import Monitor
+lazy from gateway.core import Volume
 
 PIECE = 1 << 20
 """Bytes that are read and written at a time."""

@@ -19,6 +19,7 @@ from gateway.errors import (
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.records import Volume
 from gateway.volumes import namespace
+lazy from gateway.volumes import rbd
 
 BUSY_S = 3.0
 """A gateway that keeps trying to open a volume has a session during each attempt."""
@@ -27,8 +28,6 @@ BUSY_S = 3.0
 def link(session: Session, path: str, image: str, user: str | None, *, replace: bool) -> Volume:
     """Creates or replaces a link, or returns the identical one at the path. Without `user`, a link
     keeps its own."""
-    from gateway.volumes import rbd  # noqa: PLC0415 - slow import
-
     found = namespace.find(session, path)
     old = found.link if found is not None else None
     if replace and old is None:

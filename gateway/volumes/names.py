@@ -4,6 +4,7 @@
 from collections.abc import Iterable
 
 from gateway.base.loop import wait
+lazy from gateway.client.mds import MdsClient
 
 BLOCK_SIZE_4KN = 4096
 MARK = "@"
@@ -37,7 +38,6 @@ def torn_warning(snapshot: str) -> str:
 
 def matching_names(address: str, prefix: str, timeout_s: float, *, snapshots: bool) -> list[str]:
     """The volumes or snapshots that begin with `prefix`, from the MDS at this gRPC address."""
-    from gateway.client.mds import MdsClient  # noqa: PLC0415 - imports gRPC
 
     async def ask() -> list[str]:
         async with MdsClient(address, timeout_s=timeout_s) as client:

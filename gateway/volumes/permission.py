@@ -10,6 +10,7 @@ from gateway.errors import BusyError, InvalidArgumentError, NotFoundError, Unsup
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.volume_rules import Operation, State
 from gateway.volumes.names import volume_path
+lazy from gateway.proto.export_pb2 import ListExportsRequest
 
 
 def check(session: Session, name: str, operation: Operation, *, hint: str = "") -> None:
@@ -36,8 +37,6 @@ def check_if_exists(session: Session, name: str, operation: Operation) -> None:
 
 def exporter(session: Session, path: str) -> str:
     """The name of the iSCSI target that exports a volume, or ""."""
-    from gateway.proto.export_pb2 import ListExportsRequest  # noqa: PLC0415 - slow import
-
     try:
         records = [entry.record for entry in session.call(ListExportsRequest()).exports]
     except UnsupportedError:

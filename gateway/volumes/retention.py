@@ -2,13 +2,10 @@
 """Retention rules of snapshots, replicas and backups."""
 
 import re
-from typing import TYPE_CHECKING
 
 from gateway.errors import InvalidArgumentError
 from gateway.units import MONTH_S, YEAR_S
-
-if TYPE_CHECKING:
-    from gateway.proto.nameserver2_pb2 import SnapshotSchedule
+lazy from gateway.proto.nameserver2_pb2 import SnapshotSchedule
 
 COUNT_MAX = 1000
 _UNITS = {"s": 1, "min": 60, "h": 3600, "d": 86_400, "w": 604_800, "mo": MONTH_S, "y": YEAR_S}
@@ -19,8 +16,6 @@ def parse_keep(text: str, every_s: int | None = None) -> list[SnapshotSchedule.K
 
     A bare "m" means minutes. Raises InvalidArgumentError where it could be meant as months.
     """
-    from gateway.proto.nameserver2_pb2 import SnapshotSchedule  # noqa: PLC0415
-
     rules = [_split(part.strip()) for part in text.split(",")]
     periods = [_UNITS["min" if unit == "m" else unit] for _, unit in rules]
     for index, (count, unit) in enumerate(rules):

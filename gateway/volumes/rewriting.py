@@ -4,7 +4,6 @@
 import contextlib
 import time
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 from gateway import volume_rules
 from gateway.base.timeouts import STORE_TIMEOUT
@@ -13,11 +12,9 @@ from gateway.proto.cluster_pb2 import MarkRollbackRequest, MarkRollbackResponse
 from gateway.unfinished import RECOVERY
 from gateway.volumes import namespace, permission, scanning
 from gateway.volumes.writing import open_for_writing
-
-if TYPE_CHECKING:
-    from gateway.base.progress import Monitor
-    from gateway.base.session import Session
-    from gateway.core import Volume
+lazy from gateway.base.progress import Monitor
+lazy from gateway.base.session import Session
+lazy from gateway.core import Volume
 
 POLL_S = 0.2
 

@@ -2,12 +2,9 @@
 """Finds and reads what is left of a volume that has lost or damaged data."""
 
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING
 
 from gateway.errors import CopygateError, StorageError
-
-if TYPE_CHECKING:
-    from gateway.core import Volume
+lazy from gateway.core import Volume
 
 _BLOCK = 4096
 """Data has a checksum for each block of this size."""

@@ -3,12 +3,9 @@
 
 import time
 from collections.abc import Iterable, Iterator, Sequence
-from typing import TYPE_CHECKING
 
 from gateway.base.progress import Monitor
-
-if TYPE_CHECKING:
-    from gateway.core import Extent, Volume
+lazy from gateway.core import Extent, Volume
 
 Range = tuple[int, int]
 """Offset and length."""

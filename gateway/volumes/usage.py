@@ -2,7 +2,7 @@
 """What the data of volumes and snapshots really take: the MDS knows only which segments, of 1 GiB
 each, a volume has."""
 
-from typing import TYPE_CHECKING
+lazy from collections.abc import Iterator, Sequence
 
 from gateway.base.timeouts import STORE_TIMEOUT
 from gateway.client._capabilities import Capability
@@ -10,14 +10,10 @@ from gateway.errors import CopygateError, OperationCancelledError, UnavailableEr
 from gateway.volumes import namespace, scanning
 from gateway.volumes.scanning import QUIET
 from gateway.volumes.snapshots import of_volume
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
-
-    from gateway.base.progress import Monitor
-    from gateway.base.session import Session
-    from gateway.core import Client, Volume
-    from gateway.records import Snapshot
+lazy from gateway.base.progress import Monitor
+lazy from gateway.base.session import Session
+lazy from gateway.core import Client, Volume
+lazy from gateway.records import Snapshot
 
 PATIENCE_S = 5.0
 

@@ -1,18 +1,14 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Becoming the writer of a volume."""
 
-from typing import TYPE_CHECKING
-
 from gateway.base.timeouts import STORE_TIMEOUT
 from gateway.errors import BusyError, InvalidArgumentError
 from gateway.volume_rules import Operation
 from gateway.volumes import namespace, permission
 from gateway.volumes.names import volume_path
-
-if TYPE_CHECKING:
-    from gateway.base.session import Session
-    from gateway.core import Client, Volume
-    from gateway.records import Volume as VolumeRecord
+lazy from gateway.base.session import Session
+lazy from gateway.core import Client, Volume
+lazy from gateway.records import Volume as VolumeRecord
 
 IN_USE_HINT = "stop the client that uses it, or use --take-over to fence that client"
 

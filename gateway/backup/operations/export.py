@@ -2,20 +2,17 @@
 """Writes a backup to a disk image, without a cluster."""
 
 import contextlib
-from typing import IO, TYPE_CHECKING
+from typing import IO
+lazy from pathlib import Path
 
 from gateway.backup.serve import Content
 from gateway.images import target
 from gateway.images.disk import Disk
 from gateway.images.volume import read_chunks
-
-if TYPE_CHECKING:
-    from pathlib import Path
-
-    from gateway.backup.layout import Source
-    from gateway.backup.repository import Backup
-    from gateway.base.progress import Monitor
-    from gateway.images.formats import Format
+lazy from gateway.backup.layout import Source
+lazy from gateway.backup.repository import Backup
+lazy from gateway.base.progress import Monitor
+lazy from gateway.images.formats import Format
 
 
 def write_image(

@@ -1,17 +1,13 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Selects backups by ID, volume, cluster or age."""
 
-from typing import TYPE_CHECKING
+lazy from collections.abc import Sequence
+lazy from datetime import datetime
 
 from gateway.errors import InvalidArgumentError, NotFoundError
 from gateway.health.condition import is_late
 from gateway.volumes.names import volume_path
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-    from datetime import datetime
-
-    from gateway.backup.repository import Backup, Repository
+lazy from gateway.backup.repository import Backup, Repository
 
 
 def find(repository: Repository, name: str) -> Backup:

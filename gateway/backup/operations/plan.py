@@ -6,7 +6,6 @@ import os
 import socket
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING
 
 from gateway.backup.history import position
 from gateway.backup.layout import Range, union
@@ -15,12 +14,10 @@ from gateway.errors import CopygateError, NotFoundError, StorageError
 from gateway.volumes import namespace, scanning, snapshots
 from gateway.volumes.names import MARK
 from gateway.volumes.snapshots import find
-
-if TYPE_CHECKING:
-    from gateway.base.progress import Monitor
-    from gateway.base.session import Session
-    from gateway.core import Volume
-    from gateway.records import Snapshot
+lazy from gateway.base.progress import Monitor
+lazy from gateway.base.session import Session
+lazy from gateway.core import Volume
+lazy from gateway.records import Snapshot
 
 
 def begin(

@@ -2,20 +2,17 @@
 """Restores a backup to a new volume, which gets its name when it is complete."""
 
 import contextlib
-from typing import TYPE_CHECKING
 
 from gateway.backup.operations import restore_lazy
 from gateway.errors import CopygateError, NoSpaceError, NotFoundError, StorageError
 from gateway.volumes import namespace
 from gateway.volumes.names import volume_path
 from gateway.volumes.restore_state import part_path
-
-if TYPE_CHECKING:
-    from gateway.backup.layout import Source
-    from gateway.backup.repository import Backup
-    from gateway.backup.salvage import Salvage
-    from gateway.base.progress import Monitor
-    from gateway.base.session import Session
+lazy from gateway.backup.layout import Source
+lazy from gateway.backup.repository import Backup
+lazy from gateway.backup.salvage import Salvage
+lazy from gateway.base.progress import Monitor
+lazy from gateway.base.session import Session
 
 
 def restore_whole(

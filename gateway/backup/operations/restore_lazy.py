@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING
 
 from gateway.backup.guard import ALL_VOLUMES, Guard
 from gateway.backup.serve import Content, Server
@@ -32,14 +31,12 @@ from gateway.unfinished import RESTORE
 from gateway.volumes import namespace
 from gateway.volumes.names import BLOCK_SIZE_4KN, block_size_warning, volume_path
 from gateway.volumes.restore_state import SOURCE
-
-if TYPE_CHECKING:
-    from gateway.backup.layout import Piece, Source
-    from gateway.backup.repository import Backup
-    from gateway.backup.salvage import Salvage
-    from gateway.base.progress import Monitor
-    from gateway.base.session import Session
-    from gateway.core import Volume
+lazy from gateway.backup.layout import Piece, Source
+lazy from gateway.backup.repository import Backup
+lazy from gateway.backup.salvage import Salvage
+lazy from gateway.base.progress import Monitor
+lazy from gateway.base.session import Session
+lazy from gateway.core import Volume
 
 POLL_S = 0.2
 LOOKUP_TIMEOUT_S = 2.0

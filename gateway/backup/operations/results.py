@@ -3,13 +3,10 @@
 
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import TYPE_CHECKING
 from uuid import UUID
 
 from gateway.base.results import NOT_IN_JSON, json_key
-
-if TYPE_CHECKING:
-    from gateway.backup.repository import Backup
+lazy from gateway.backup.repository import Backup
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,17 +3,14 @@
 
 import logging
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
 
 from gateway.backup.records import Placement
 from gateway.errors import InvalidArgumentError, NotFoundError
 from gateway.volumes import space
 from gateway.volumes.space import DEFAULT_POOL
-
-if TYPE_CHECKING:
-    from gateway.base.progress import NoticeCallback
-    from gateway.base.session import Session
-    from gateway.records import Volume
+lazy from gateway.base.progress import NoticeCallback
+lazy from gateway.base.session import Session
+lazy from gateway.records import Volume
 
 log = logging.getLogger(__name__)
 

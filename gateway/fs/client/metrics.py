@@ -1,15 +1,11 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The Prometheus metrics of a mount."""
 
-from typing import TYPE_CHECKING
-
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
 from gateway.daemon.metrics import render
 from gateway.fs.client.mount import Mount
-
-if TYPE_CHECKING:
-    from gateway.fs.client.dispatch import Counters
+lazy from gateway.fs.client.dispatch import Counters
 
 _PREFIX = "copygate_fs_mount_"
 

@@ -37,6 +37,10 @@ from gateway.fs.link import Link
 from gateway.fs.mountpoints import Mounted, Options
 from gateway.proto import fs_pb2 as pb
 from gateway.security import identity as identities
+lazy from gateway.base.renewal import keep_renewed
+lazy from gateway.daemon.metrics import Page, serving
+lazy from gateway.fs.client.metrics import describe
+lazy from gateway.fs.data.objects import ObjectBackend
 
 log = logging.getLogger("gateway.fs")
 
@@ -117,8 +121,6 @@ async def _tend_objects(
     stack: contextlib.AsyncExitStack, session: MountSession, system: pb.FileSystem, slices: Slices
 ) -> None:
     """Follows their endpoint, and keeps the claim on them. Raises FencedError in a copy."""
-    from gateway.fs.data.objects import ObjectBackend  # noqa: PLC0415 - slow import
-
     objects = cast(ObjectBackend, slices.backend).objects
 
     def follow(endpoint: str, region: str) -> None:
@@ -220,8 +222,6 @@ async def _close(storage: Storage) -> None:
 def _renew_certificate(stack: contextlib.AsyncExitStack, cluster: Session) -> None:
     identity = None if cluster.mds.startswith("unix:") else identities.find(cluster.identity)
     if identity is not None:
-        from gateway.base.renewal import keep_renewed  # noqa: PLC0415 - slow import
-
         _start(stack, loop.shared(keep_renewed(identity, cluster.grpc_address)), "the renewal")
 
 
@@ -229,9 +229,6 @@ async def _serve_metrics(
     stack: contextlib.AsyncExitStack, options: Options, mount: Mount, operations: Operations
 ) -> None:
     if options.metrics is not None:
-        from gateway.daemon.metrics import Page, serving  # noqa: PLC0415 - slow import
-        from gateway.fs.client.metrics import describe  # noqa: PLC0415
-
         page = Page()
         page.add("mount", partial(describe, mount, operations.counters), filesystem=options.name)
         await stack.enter_async_context(serving(options.metrics, page))

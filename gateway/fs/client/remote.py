@@ -9,7 +9,6 @@ import time
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING
 
 from gateway.errors import CopygateError, FencedError, NoSpaceError, NotFoundError
 from gateway.fs.data import retries
@@ -18,9 +17,7 @@ from gateway.fs.data.retries import Kind, Retries
 from gateway.fs.data.threads import Threads
 from gateway.fs.layout import BLOCK, Span
 from gateway.proto import fs_pb2 as pb
-
-if TYPE_CHECKING:
-    from gateway.fs.data.objects import Objects
+lazy from gateway.fs.data.objects import Objects
 
 log = logging.getLogger("gateway.fs")
 

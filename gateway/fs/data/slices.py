@@ -18,6 +18,7 @@ from gateway.fs.data.backend import Backend, Bytes, DamagedError
 from gateway.fs.layout import PAGE, Span
 from gateway.fs.report import stage_of
 from gateway.proto import fs_pb2 as pb
+lazy from gateway.fs.data.objects import ObjectBackend
 
 TIMEOUT_S = float(STORE_TIMEOUT)
 
@@ -41,8 +42,6 @@ class Slices:
         """`timeout_s` is how long IO waits for an unreachable cluster. With `lazy`, the objects
         need not be reachable yet."""
         if system.data:
-            from gateway.fs.data.objects import ObjectBackend  # noqa: PLC0415 - slow import
-
             return Slices(ObjectBackend(system, cluster, lazy=lazy))
         return Slices(
             volume.VolumeBackend(cluster, system, read_only=read_only, timeout_s=timeout_s)

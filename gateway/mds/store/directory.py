@@ -9,7 +9,6 @@ import asyncio
 import tempfile
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from gateway.daemon.folder import exclusive, make_folder
 from gateway.errors import (
@@ -21,9 +20,8 @@ from gateway.errors import (
 )
 from gateway.mds.store import backup
 from gateway.mds.store.file import SCHEMA
-
-if TYPE_CHECKING:
-    from gateway.rpc.etcd import EtcdConfig
+lazy from gateway.mds.store import migration, retention
+lazy from gateway.rpc.etcd import EtcdConfig
 
 FOLDER = "the MDS's data directory"
 
@@ -87,8 +85,6 @@ def back_up(
     outdated raises OutdatedError with `keep`, and is saved with a warning otherwise. Backups of
     other clusters are never removed.
     """
-    from gateway.mds.store import retention  # noqa: PLC0415 - imports protobuf
-
     source = backup.source_of(folder, names)
     is_copy = source.name == names.copy
     doubt = retention.doubt_about_copy(source, etcd, prefix) if is_copy else ""
@@ -152,8 +148,6 @@ def restore_to_etcd(file: Path, etcd: EtcdConfig, prefix: str, *, replace: bool 
 
 
 def _to_etcd(file: Path, etcd: EtcdConfig, prefix: str, *, replace: bool = False) -> int:
-    from gateway.mds.store import migration  # noqa: PLC0415 - imports gRPC
-
     return asyncio.run(migration.to_etcd(file, etcd, prefix, replace=replace))
 
 
@@ -170,8 +164,6 @@ def move_to_etcd(folder: Path, etcd: EtcdConfig, prefix: str) -> Migrated:
 
 def move_to_sqlite(folder: Path, etcd: EtcdConfig, prefix: str) -> Migrated:
     """Copies the metadata from etcd to a new store in the directory."""
-    from gateway.mds.store import migration  # noqa: PLC0415 - imports gRPC
-
     folder = make_folder(folder, FOLDER)
     own = folder / backup.STORE
     with exclusive(folder, FOLDER):

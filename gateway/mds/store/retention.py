@@ -8,14 +8,13 @@ import time
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from gateway.errors import AccessError, StorageError, UnavailableError
 from gateway.mds.store import Space, backup
 from gateway.mds.store.origin import Origin
-
-if TYPE_CHECKING:
-    from gateway.rpc.etcd import EtcdConfig
+lazy from gateway.mds.store.guard import Shared
+lazy from gateway.mds.store.leadership import Keys
+lazy from gateway.rpc.etcd import EtcdClient, EtcdConfig
 
 CURRENT_S = 30
 """A leader writes at least every 10 seconds, so a copy that is unchanged for longer is stale."""
@@ -91,10 +90,6 @@ def doubt_about_copy(copy: Path, etcd: EtcdConfig | None, prefix: str) -> str:
 
 
 async def _compare_with_etcd(copy: Path, etcd: EtcdConfig, prefix: str) -> str:
-    from gateway.mds.store.guard import Shared  # noqa: PLC0415 - imports gRPC
-    from gateway.mds.store.leadership import Keys  # noqa: PLC0415
-    from gateway.rpc.etcd import EtcdClient  # noqa: PLC0415
-
     ours = origin_of(copy)
     client = EtcdClient(etcd, copy.with_name(backup.MEMBERS))
     try:
