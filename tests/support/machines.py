@@ -52,8 +52,8 @@ done
 ldconfig
 cd /opt/copygate
 mkdir bin
-ln -s /usr/bin/python3 bin/python
-printf 'home = /usr/bin\\ninclude-system-site-packages = false\\n' >pyvenv.cfg
+ln -s /opt/python/bin/python3 bin/python
+printf 'home = /opt/python/bin\\ninclude-system-site-packages = false\\n' >pyvenv.cfg
 install /shared/copygate bin
 ln -s /opt/copygate/bin/copygate /usr/local/bin
 copygate system-files --install
@@ -170,6 +170,7 @@ class Machine:
         (etc / "machine-id").write_text(f"{uuid.uuid4().hex}\n")
         if packages is None:
             (self._home / "library").symlink_to(Path(sys.prefix, "lib"))
+            (self._home / "python").symlink_to(sys.base_prefix)
 
     def prepare(self, disks):
         if self._packages is None:

@@ -8,8 +8,9 @@ mount -t overlay -o "lowerdir=$root,upperdir=$home/changes,workdir=$home/work" n
 cd "$home/root"
 mount --bind "$home/disks" disks
 mount --bind "$shared" shared
-if [ -e "$home/library" ]; then # the Python packages of a checkout
-    mkdir -p opt/copygate/lib
+if [ -e "$home/library" ]; then # the Python packages of a checkout, and its interpreter
+    mkdir -p opt/copygate/lib opt/python
+    mount --bind -o ro "$home/python" opt/python
     mount --bind -o ro "$home/library" opt/copygate/lib
 fi
 
