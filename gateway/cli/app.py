@@ -29,7 +29,6 @@ from gateway.config.client import inherited_grpc
 from gateway.errors import CopygateError, InvalidArgumentError
 from gateway.security.identity import VARIABLE as IDENTITY_VARIABLE
 from gateway.units import parse_period, parse_size
-from gateway.volumes.names import volume_path as volume_path  # noqa: PLC0414 - its former location
 lazy from gateway.cli.completion import names
 
 BAD = ("offline", "unstable", "retired", "no majority", "no leader")

@@ -9,8 +9,7 @@ import click
 from gateway.attach import manager
 from gateway.attach.device import Way
 from gateway.attach.foreground import run
-from gateway.attach.manager import LINK_TIMEOUT_S, PATIENCE_S, log  # noqa: F401 - moved names
-from gateway.attach.request import WAYS, Request, find_server  # noqa: F401 - moved names
+from gateway.attach.request import WAYS, Request
 from gateway.cli.app import VOLUME, App, TimeoutType, pass_app, table
 from gateway.nbd.tls import Tls
 from gateway.units import format_size

@@ -6,27 +6,17 @@ lazy from collections.abc import Sequence
 
 import click
 
-from gateway.api.backups import DAY_S, RATE_MIN, Backups
-from gateway.backup.operations.find import find
-from gateway.backup.operations.results import BackupInfo, Pruned, backup_info
+from gateway.api.backups import DAY_S, Backups
+from gateway.backup.operations.results import BackupInfo, Pruned
 from gateway.backup.streams import end_at_once, yield_processor
-from gateway.base.results import to_json
 from gateway.cli import backup_restore, backup_schedule
 from gateway.cli.app import PERIOD, SIZE, VOLUME, App, pass_app, table
 from gateway.cli.backup_options import on_target, streams_option
 from gateway.cli.progress import progress_bar
 from gateway.errors import StorageError
 from gateway.units import format_size
-lazy from gateway.backup.repository import Backup
-
-__all__ = ["DAY_S", "RATE_MIN", "backup", "describe", "find"]
 
 _cluster = click.option("--cluster", metavar="ID", help="Only the backups from this cluster.")
-
-
-def describe(found: Backup) -> dict[str, Any]:
-    """A backup for --json."""
-    return dict(to_json(backup_info(found)))
 
 
 @click.group()

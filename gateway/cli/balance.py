@@ -14,8 +14,6 @@ from gateway.cli.security import init, renew_authority, secure, token
 from gateway.cli.status import FAILING, status
 from gateway.units import format_period, format_size
 
-SLOW, UNEVEN, SHOWN = problems.SLOW, problems.UNEVEN, problems.SHOWN  # formerly defined here
-
 
 @click.group("cluster")
 def cluster() -> None:

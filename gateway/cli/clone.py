@@ -7,9 +7,10 @@ import click
 
 from gateway.api.clones import Clones
 from gateway.backup.streams import end_at_once
-from gateway.cli.app import SIZE, SNAPSHOT, VOLUME, App, pass_app, volume_path
+from gateway.cli.app import SIZE, SNAPSHOT, VOLUME, App, pass_app
 from gateway.cli.progress import progress_bar
 from gateway.units import format_size
+from gateway.volumes.names import volume_path
 
 _rate = click.option("--rate", type=SIZE, metavar="SIZE", help="Maximum bytes to copy per second.")
 

@@ -11,7 +11,6 @@ from click.shell_completion import get_completion_class
 from gateway.base.session import Session
 from gateway.config.client import Settings, complete
 from gateway.errors import CopygateError
-from gateway.volumes.names import SNAPSHOTS_OF as SNAPSHOTS_OF  # noqa: PLC0414 - its former location
 from gateway.volumes.names import matching_names
 lazy from gateway.library.filesystems import FileSystems
 

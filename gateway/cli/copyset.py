@@ -2,17 +2,13 @@
 """`copygate copyset` and `copygate retire`: the placement of replicas and leaders."""
 
 from collections.abc import Sequence
-from typing import Any
 
 import click
 
 from gateway.api import copysets as api
 from gateway.api.copysets import Copysets
-from gateway.base.results import to_json
 from gateway.cli.app import App, pairs, pass_app, table
 from gateway.errors import InvalidArgumentError
-
-POLL_S, TRANSFER_TIMEOUT_S = api.POLL_S, api.TRANSFER_TIMEOUT_S  # formerly defined here
 
 Copyset = tuple[int, int]
 
@@ -274,13 +270,3 @@ def retire(
             see = f"copygate copyset list --chunkserver {chunkserver}"
             text = f"moving {result.copysets} replicas off {name}; see: {see}"
     app.emit(result, lambda: click.echo(text))
-
-
-def describe(status: Any) -> Any:
-    """The former interface of gateway.api.copysets.describe(), which returns a dictionary."""
-    return to_json(api.describe(status))
-
-
-def tell_change(change: dict[str, Any] | None) -> str:
-    """The former interface of str(gateway.api.copysets.Change), which takes a dictionary."""
-    return str(api.Change(change["from"], change["to"], change["stage"], "", "")) if change else ""

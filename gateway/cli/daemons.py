@@ -13,7 +13,7 @@ from gateway.cli.app import PERIOD, SIZE, App, pass_app, setup_log
 from gateway.daemon.folder import make_folder
 from gateway.daemon.lifecycle import Stopper, run_daemon, stop_with_parent
 from gateway.rpc.endpoint import Endpoint, parse_endpoint, parse_listen
-from gateway.standalone.single_chunkserver import POLL_S, log, start  # noqa: F401 - moved names
+from gateway.standalone.single_chunkserver import start
 lazy from gateway.chunkserver.host import SCRUB_PERIOD_S, SCRUB_RATE, Settings
 
 REMOTE_HELP = (

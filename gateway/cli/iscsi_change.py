@@ -11,12 +11,7 @@ from pathlib import Path
 from gateway import textfile
 from gateway.errors import InvalidArgumentError
 from gateway.iscsi import rules
-from gateway.iscsi.export_records import CHANGE_TRIES, put_change, remove_export
-from gateway.iscsi.host import access_of
 from gateway.iscsi.plan import Account
-
-# Also the names that earlier releases defined here.
-__all__ = ["CHANGE_TRIES", "access_of", "account", "put_change", "read_secret", "remove_export"]
 
 log = logging.getLogger("gateway.iscsi")
 

@@ -7,18 +7,13 @@ import click
 
 from gateway.api.export_connections import ExportConnections, RefusedLogin
 from gateway.api.export_state import (
-    AWAY_MS,
     Export,
     ExportedLun,
     ExportGateway,
     ExportList,
-    describe,
 )
 from gateway.cli.app import table
 from gateway.units import format_size
-
-# Also the names that earlier releases defined here.
-__all__ = ["AWAY_MS", "describe", "show", "show_connections", "show_refused"]
 
 
 def _who(export: Export) -> str:

@@ -7,8 +7,9 @@ from typing import Any
 import click
 
 from gateway.api.limits import Limit, Limits
-from gateway.cli.app import VOLUME, App, pass_app, table, volume_path
+from gateway.cli.app import VOLUME, App, pass_app, table
 from gateway.limits import BURST_SECONDS_DEFAULT, KINDS, format_limit, title
+from gateway.volumes.names import volume_path
 
 
 def _limit_options[F: Callable[..., None]](command: F) -> F:

@@ -4,8 +4,9 @@
 import click
 
 from gateway.api.volumes import Volumes
-from gateway.cli.app import VOLUME, App, pass_app, volume_path
+from gateway.cli.app import VOLUME, App, pass_app
 from gateway.units import format_size
+from gateway.volumes.names import volume_path
 
 
 @click.command()

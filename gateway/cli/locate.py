@@ -4,7 +4,6 @@
 import click
 
 from gateway.api.volumes import Volumes
-from gateway.api.volumes import chunk_of as chunk_of  # noqa: PLC0414 - its former location
 from gateway.cli.app import SIZE, VOLUME, App, pairs, pass_app
 
 

@@ -32,8 +32,6 @@ REPLICAS_HELP = (
 VALID = "these users and tokens are valid; a recovery repeats later revocations if it can:"
 VALID_NOW = "these users and tokens are valid:"
 VALID_AGAIN = "of these, the replaced metadata had revoked, changed or used up:"
-FILE = etcd_options.FILE
-FOLDER, POLL_S, SHOWN = directory.FOLDER, recovery.POLL_S, recovery.SHOWN  # formerly defined here
 
 
 @click.group("mds", invoke_without_command=True)

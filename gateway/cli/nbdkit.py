@@ -1,12 +1,11 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""The options that choose nbdkit, and the former location of gateway.nbd.nbdkit."""
+"""The options that choose nbdkit."""
 
 from collections.abc import Callable
 from typing import Any
 
 import click
 
-from gateway.nbd.nbdkit import *  # noqa: F403
 from gateway.nbd.nbdkit import DEFAULT_THREADS, PLUGINS
 
 

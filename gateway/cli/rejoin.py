@@ -8,9 +8,6 @@ import click
 from gateway.api import rejoin as api
 from gateway.cli.app import App, pass_app
 
-# Formerly defined here.
-LOCK_PATIENCE_S, SILENCE_MS, POLL_S = api.LOCK_PATIENCE_S, api.SILENCE_MS, api.POLL_S
-
 
 @click.command("rejoin")
 @click.argument(

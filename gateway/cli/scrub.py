@@ -11,8 +11,6 @@ from gateway.cli.status import FAILING, show_bad_blocks
 from gateway.health import scrub as api
 from gateway.units import format_size
 
-POLL_S = api.POLL_S  # formerly defined here
-
 
 @click.command()
 @click.argument("chunkserver", nargs=-1, type=click.IntRange(1))

@@ -2,35 +2,22 @@
 """`copygate snapshot ...`: volumes as they were."""
 
 from functools import partial
-from typing import Any
 
 import click
 
-from gateway.api.snapshots import SnapshotInfo, Snapshots, SnapshotUsage, snapshot_info
-from gateway.backup.layout import union
-from gateway.base.results import to_json
-from gateway.cli.app import PERIOD, SNAPSHOT, VOLUME, App, pass_app, table, volume_path
+from gateway.api.snapshots import SnapshotInfo, Snapshots, SnapshotUsage
+from gateway.cli.app import PERIOD, SNAPSHOT, VOLUME, App, pass_app, table
 from gateway.cli.progress import progress_bar, query_bar
 from gateway.cli.rollback import printed_notes
 from gateway.units import format_size
 from gateway.volumes import deletions
-from gateway.volumes.names import MARK as MARK  # noqa: PLC0414 - its former location
-from gateway.volumes.retention import COUNT_MAX as COUNT_MAX  # noqa: PLC0414
+from gateway.volumes.names import volume_path
 from gateway.volumes.retention import format_interval, format_rule
-from gateway.volumes.retention import parse_keep as parse_keep  # noqa: PLC0414
-from gateway.volumes.snapshots import find as find  # noqa: PLC0414
-lazy from gateway.records import Snapshot
 
-merged = union
 _if_uuid = click.option(
     "--if-uuid", metavar="UUID",
     help="Fail if the name has passed to a snapshot with another UUID.",
 )  # fmt: skip
-
-
-def describe(found: Snapshot) -> dict[str, Any]:
-    """A snapshot for --json."""
-    return dict(to_json(snapshot_info(found)))
 
 
 @click.group()

@@ -3,24 +3,20 @@
 
 import contextlib
 import os
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from typing import Any
 
 import click
 
-from gateway.base.from_json import from_json
-from gateway.base.results import to_json
 from gateway.cli import disk, machine
 from gateway.cli.app import App, pairs, pass_app, table
 from gateway.cli.pool import show_pools
 from gateway.errors import CopygateError
 from gateway.health import advice, daemons, health, machines, outages
-from gateway.health import scrub as api_scrub
 from gateway.health.filesystems import WriteQueue
 from gateway.health.pairs import shown, summary
 from gateway.health.scrub import BadBlock, Scrub
-from gateway.health.status import ClientSession, Daemon, FileService, Status
+from gateway.health.status import Daemon, FileService, Status
 from gateway.health.switch_off import Survey
 from gateway.proto.export_pb2 import GatewayReport
 from gateway.units import format_period, format_size
@@ -250,27 +246,3 @@ def _version_row(daemon: Daemon) -> tuple[object, ...]:
 
 def _shown(moment: str | None) -> str:
     return shown(moment) if moment else "-"
-
-
-# The former interface, which uses dictionaries instead of the library's results.
-BLOCK, MISSED_SHOWN = api_scrub.BLOCK, health.MISSED_SHOWN
-
-
-def describe(status: Any, address: str, servers_seen: Mapping[str, str]) -> Any:
-    return to_json(health.describe(status, address, servers_seen))
-
-
-def describe_scrub(scrub: Any) -> Any:
-    return to_json(api_scrub.describe(scrub))
-
-
-def describe_program(session: dict[str, Any]) -> str:
-    return from_json(ClientSession, session).process
-
-
-def scrub_state(scrub: dict[str, Any] | None) -> str:
-    return api_scrub.summary(from_json(Scrub, scrub) if scrub else None)
-
-
-def show_bad(scrubs: Iterable[dict[str, Any] | None]) -> None:
-    show_bad_blocks(from_json(Scrub, scrub) for scrub in scrubs if scrub)

@@ -11,7 +11,6 @@ from gateway.api import topology as api
 from gateway.cli.app import App, pass_app
 
 DIFFERENT = 1
-parse, render = api.parse, api.render  # formerly defined here
 
 EXAMPLE = """\b
 [[pool]]

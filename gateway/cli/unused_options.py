@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Warns of an option that the command ignores because of its other arguments.
 
-Scripts and units that were written for a release must keep working. So such an option is refused
-only where ignoring it gives a wrong result, or where no release has accepted it.
+Refusing such an option would stop hand-written units and scripts. So it is refused only where
+ignoring it gives a wrong result, or where no release has accepted it.
 
 Only the command line counts. The environment and the configuration file serve many runs, and a
 setting that one of them does not need is no mistake.

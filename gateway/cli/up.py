@@ -28,9 +28,7 @@ from gateway.daemon.lifecycle import Stopper, run_daemon
 from gateway.nbd.nbdkit import parse_nbd
 from gateway.nbd.tls import Tls
 from gateway.standalone.plan import Plan, claim, default_folder, parse_volume
-from gateway.standalone.servers import FORM_TIMEOUT_S, start
-
-__all__ = ["FORM_TIMEOUT_S", "Plan", "default_folder", "parse_volume", "run", "up"]
+from gateway.standalone.servers import start
 
 log = logging.getLogger("gateway.up")
 

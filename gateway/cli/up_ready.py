@@ -6,20 +6,7 @@ from typing import Any
 
 import click
 
-from gateway.base.results import to_json
 from gateway.cli.daemons import REACHED
-from gateway.standalone.ready import Disk as Disk  # noqa: PLC0414 - its former location
-from gateway.standalone.ready import describe as describe_servers
-lazy from gateway.mds.server import MdsServer
-lazy from gateway.rpc.endpoint import Endpoint
-lazy from gateway.standalone.plan import Plan
-
-
-def describe(
-    plan: Plan, mds: MdsServer, disks: list[Disk], endpoint: Endpoint | None
-) -> dict[str, Any]:
-    """The former form of gateway.standalone.ready.describe."""
-    return dict(to_json(describe_servers(plan, mds, disks, endpoint)))
 
 
 def tell(ready: dict[str, Any]) -> None:

@@ -7,9 +7,9 @@ from typing import Any
 import click
 
 from gateway import held
-from gateway.api.volumes import DirectoryInfo, VolumeInfo, Volumes, entry_info
+from gateway.api.volumes import DirectoryInfo, VolumeInfo, Volumes
 from gateway.base.results import to_json
-from gateway.cli.app import SIZE, VOLUME, App, pairs, pass_app, table, volume_path
+from gateway.cli.app import SIZE, VOLUME, App, pairs, pass_app, table
 from gateway.cli.condition import condition_rows, forget_jobs
 from gateway.cli.limit import summary, volume_limit
 from gateway.cli.link import link, unlink
@@ -21,17 +21,11 @@ from gateway.errors import AccessError
 from gateway.rpc.curvebs import RECYCLE_BIN
 from gateway.units import format_size
 from gateway.volumes import deletions, namespace
-from gateway.volumes.namespace import DEPTH_MAX as DEPTH_MAX  # noqa: PLC0414 - its former location
-from gateway.volumes.namespace import walk as walk  # noqa: PLC0414 - its former location
+from gateway.volumes.names import volume_path
 lazy from gateway.records import Volume
 
 SHOWN_MAX = 1000
 """Rows for people, if nothing else is said."""
-
-
-def describe(volume: Volume, path: str) -> dict[str, Any]:
-    """A volume for --json."""
-    return dict(to_json(entry_info(volume, path)))
 
 
 def _created(entry: VolumeInfo | DirectoryInfo) -> str:

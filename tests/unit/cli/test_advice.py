@@ -1,13 +1,9 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """What `copygate status` says of a cluster that is not well."""
 
-import json
 from dataclasses import replace
 from typing import Any
 
-from gateway.base.from_json import from_json
-from gateway.base.results import to_json
-from gateway.cli import advice as former_advice
 from gateway.cli import status
 from gateway.health import advice, health
 from gateway.proto import cluster_pb2 as cl
@@ -94,22 +90,6 @@ def test_many_that_are_away_are_not_all_named() -> None:
     data = described(counted={"degraded": 1})
     away = [replace(data.chunkservers[0], id=number, online=False) for number in range(100)]
     assert len(advice.steps(replace(data, chunkservers=tuple(away)))) < 10
-
-
-def test_former_functions_still_take_dictionaries(capsys: Any) -> None:
-    bad = {"logical_pool_id": 1, "copyset_id": 2, "chunk_id": 3, "file_id": 4}
-    scrub = {"rate": 1, "running": True, "checked_blocks": 1, "bad_blocks": 1, "bad": [bad]}
-    found = described({"online": False, "scrub": scrub}, counted={}, seen={"a:1": "refused"})
-    data = json.loads(json.dumps(to_json(found)))
-    assert from_json(health.Status, data) == found
-    assert former_advice.severity(data) == "degraded"
-    assert former_advice.headline(data).startswith("DEGRADED")
-    assert former_advice.steps(data) == data["next"]
-    assert list(former_advice.keepers_away(data)) == [("the metadata server at a:1", "refused")]
-    scrubs = [server["scrub"] for server in data["chunkservers"]]
-    assert list(map(status.scrub_state, scrubs)) == ["running, 4 KiB", "-", "-"]
-    status.show_bad(scrubs)
-    assert capsys.readouterr().out.split()[-6:] == ["id", "4", "-", "1-2", "3", "metadata"]
 
 
 def test_giving_up_is_advised_only_if_as_many_zones_are_away_as_there_are_replicas():

@@ -4,7 +4,6 @@
 import pytest
 
 from gateway.api import copysets
-from gateway.cli import copyset as command
 from gateway.errors import InvalidArgumentError
 from gateway.proto import cluster_pb2 as cl
 
@@ -30,10 +29,9 @@ def test_invalid_id_is_refused(given):
         ({"stage": "FORCING"}, "forcing the surviving replica"),
     ],
 )
-def test_change_has_the_same_text_in_the_library_and_the_former_interface(change, text):
+def test_change_names_its_chunkservers_and_stage(change, text):
     status = cl.CopysetStatus(change=change)
     assert str(copysets.describe(status).change) == text
-    assert command.tell_change(command.describe(status)["change"]) == text
 
 
 @pytest.mark.parametrize(

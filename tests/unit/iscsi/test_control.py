@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from gateway.cli.app import App
-from gateway.cli.iscsi_change import access_of, account
+from gateway.cli.iscsi_change import account
 from gateway.errors import (
     ConfigError,
     CopygateError,
@@ -21,6 +21,7 @@ from gateway.errors import (
     UnavailableError,
 )
 from gateway.iscsi import control
+from gateway.iscsi.host import access_of
 
 
 @pytest.fixture
