@@ -7,9 +7,9 @@ import shutil
 import statistics
 import subprocess
 import time
+from compression import zstd
 from pathlib import Path
 
-import zstandard
 from loads import say
 from support.stack import Stack
 from support.tools import COPYGATE, run
@@ -27,8 +27,9 @@ def _make_image(raw: Path, size: int) -> Path:
     """5 % of the disk is data, which compresses to half."""
     pick = random.Random(1)  # noqa: S311 - test data
     image, zeros = raw.with_name(f"{raw.name}.zst"), bytes(1 << 20)
-    compressor = zstandard.ZstdCompressor(level=1, write_checksum=True)
-    with raw.open("wb") as file, compressor.stream_writer(image.open("wb")) as packed:
+    parameter = zstd.CompressionParameter
+    options = {parameter.compression_level: 1, parameter.checksum_flag: 1}
+    with raw.open("wb") as file, zstd.open(image, "wb", options=options) as packed:
         file.truncate(size)
         for offset in range(0, size, _RUN_DISTANCE):
             data = pick.randbytes(_RUN_BYTES // 2).hex().encode()

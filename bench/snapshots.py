@@ -10,13 +10,13 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Iterator
+from compression import zstd
 from concurrent.futures import ThreadPoolExecutor
 from hashlib import sha256
 from pathlib import Path
 from types import TracebackType
 from typing import Any
 
-import zstandard
 from loads import say
 from measure import CACHED, Job, command_for, core_bench, drop_cached, fio_disk
 from support.cells import default_layout
@@ -302,7 +302,9 @@ def _processor_rate(pieces: list[bytes]) -> float:
     """Bytes a second that all cores can name by SHA-256 and compress by Zstandard as it comes."""
 
     def pack(piece: bytes) -> tuple[bytes, bytes]:
-        return sha256(piece).digest(), zstandard.ZstdCompressor(write_checksum=True).compress(piece)
+        return sha256(piece).digest(), zstd.compress(
+            piece, options={zstd.CompressionParameter.checksum_flag: 1}
+        )
 
     began = time.monotonic()
     with ThreadPoolExecutor(os.cpu_count()) as pool:

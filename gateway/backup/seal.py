@@ -4,9 +4,9 @@
 import hmac
 import os
 import threading
+from compression import zstd
 from pathlib import Path
 
-import zstandard
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
@@ -24,6 +24,8 @@ FASTEST = -10000
 """The level for what does not get smaller."""
 SAMPLES = 16
 SAMPLE = 4096
+_LEVEL = zstd.CompressionParameter.compression_level
+_CHECKSUM = zstd.CompressionParameter.checksum_flag
 
 _processors = threading.BoundedSemaphore(len(os.sched_getaffinity(0)))
 """Whoever computes holds one. More threads than processors take a third longer for the same, as
@@ -57,7 +59,7 @@ class Seal:
         ``checksum``."""
         with _processors:
             level = LEVEL if _shrinks(content) else FASTEST
-            packed = zstandard.ZstdCompressor(level, write_checksum=checksum).compress(content)
+            packed = zstd.compress(content, options={_LEVEL: level, _CHECKSUM: checksum})
             if not self._key:
                 return packed
             nonce = os.urandom(NONCE_BYTES)
@@ -71,10 +73,8 @@ class Seal:
                 if self._key:
                     nonce, sealed = sealed[:NONCE_BYTES], sealed[NONCE_BYTES:]
                     sealed = self._cipher(name).decrypt(nonce, sealed, None)
-                if not 0 <= zstandard.frame_content_size(sealed) <= limit:
-                    raise ValueError("invalid length")
-                return zstandard.ZstdDecompressor().decompress(sealed)
-        except (InvalidTag, ValueError, zstandard.ZstdError) as error:
+                return _unpack(sealed, limit)
+        except (InvalidTag, ValueError, zstd.ZstdError) as error:
             raise StorageError(
                 f"a backup object is damaged: {str(error) or 'checksum mismatch'}",
                 context={"object": name},
@@ -92,13 +92,25 @@ class Seal:
         return found.digest()
 
 
+def _unpack(packed: bytes, limit: int) -> bytes:
+    """Unpacks one frame. `zstd.decompress` would continue with further frames, beyond the limit."""
+    size = zstd.get_frame_info(packed).decompressed_size
+    if size is None or size > limit:
+        raise ValueError("invalid length")
+    decoder = zstd.ZstdDecompressor()
+    content = decoder.decompress(packed, size + 1)
+    if not decoder.eof:
+        raise ValueError("invalid length")
+    return content
+
+
 def _shrinks(content: bytes | memoryview) -> bool:
     """Whether it is worth the time to compress it, by a look at some places."""
     step = len(content) // SAMPLES
     if step <= SAMPLE:
         return True
     looked = b"".join(content[at : at + SAMPLE] for at in range(0, step * SAMPLES, step))
-    return len(zstandard.ZstdCompressor().compress(looked)) < len(looked) * 0.98
+    return len(zstd.compress(looked)) < len(looked) * 0.98
 
 
 def read_key(path: Path) -> bytes:

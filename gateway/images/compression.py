@@ -2,7 +2,7 @@
 """gzip, xz, zstd and bzip2 as streams, in bounded memory.
 
 The libraries' file objects are not strict enough. LZMAFile and BZ2File take a damaged second
-member for the end of the file, and zstandard's reader accepts a truncated frame.
+member for the end of the file.
 """
 
 import bz2
@@ -10,9 +10,8 @@ import lzma
 import os
 import zlib
 from collections.abc import Iterator
+from compression import zstd
 from typing import Protocol
-
-import zstandard
 
 from gateway.images import formats
 from gateway.images.disk import CHUNK
@@ -21,9 +20,7 @@ from gateway.images.streams import Stream
 
 _INPUT_BYTES = 64 << 10
 _GZIP_WINDOW = 16 + zlib.MAX_WBITS
-_ZSTD_MAGIC = b"\x28\xb5\x2f\xfd"
-_ZSTD_HEADER_MAX = 18
-_ZSTD_WINDOW_MAX = 1 << 31  # zstd --long=31
+_ZSTD_WINDOWS: dict[int, int] = {zstd.DecompressionParameter.window_log_max: 31}  # zstd --long=31
 
 
 class Compressor(Protocol):
@@ -42,18 +39,23 @@ def compressor(kind: str, size: int) -> Compressor:
         return lzma.LZMACompressor(preset=1)  # the default takes hours for a disk
     if kind == "bzip2":
         return bz2.BZ2Compressor()
-    threads = min(4, os.cpu_count() or 1)
-    return zstandard.ZstdCompressor(write_checksum=True, threads=threads).compressobj(size)
+    parameter = zstd.CompressionParameter
+    threads = min(4, os.cpu_count() or 1, parameter.nb_workers.bounds()[1])
+    packer = zstd.ZstdCompressor(
+        options={parameter.checksum_flag: 1, parameter.nb_workers: threads}
+    )
+    packer.set_pledged_input_size(size)
+    return packer
 
 
 def decompress(kind: str, source: Stream) -> Iterator[bytes]:
     """The contents of all members. Raises ImageError if unknown data follows the last one."""
     while True:
         try:
-            yield from _zstd_frame(source) if kind == "zstd" else _member(kind, source)
+            yield from _member(kind, source)
         except EOFError:
             raise damaged(f"the {kind} data ends early") from None
-        except (zlib.error, lzma.LZMAError, zstandard.ZstdError) as error:
+        except (zlib.error, lzma.LZMAError, zstd.ZstdError) as error:
             raise damaged(f"the {kind} data is invalid ({error})") from error
         if not source.skip_zeros():
             return
@@ -81,7 +83,11 @@ def _member(kind: str, source: Stream) -> Iterator[bytes]:
             yield inflater.decompress(inflater.unconsumed_tail or _more(source), CHUNK)
         source.unread(inflater.unused_data)
         return
-    decoder = lzma.LZMADecompressor(lzma.FORMAT_XZ) if kind == "xz" else bz2.BZ2Decompressor()
+    decoder: zstd.ZstdDecompressor | lzma.LZMADecompressor | bz2.BZ2Decompressor
+    if kind == "zstd":
+        decoder = zstd.ZstdDecompressor(options=_ZSTD_WINDOWS)
+    else:
+        decoder = lzma.LZMADecompressor(lzma.FORMAT_XZ) if kind == "xz" else bz2.BZ2Decompressor()
     while not decoder.eof:
         packed = _more(source) if decoder.needs_input else b""
         try:
@@ -92,36 +98,7 @@ def _member(kind: str, source: Stream) -> Iterator[bytes]:
     source.unread(decoder.unused_data)
 
 
-def _zstd_frame(source: Stream) -> Iterator[bytes]:
-    """Feeds the decoder one block (RFC 8878) at a time, because its output has no other limit."""
-    head = source.peek(_ZSTD_HEADER_MAX)
-    if not head.startswith(_ZSTD_MAGIC):
-        skip = int.from_bytes(_exactly(source, 8)[4:], "little")
-        while skip:
-            skip -= len(_exactly(source, min(skip, CHUNK)))
-        return
-    decoder = zstandard.ZstdDecompressor(max_window_size=_ZSTD_WINDOW_MAX).decompressobj()
-    decoder.decompress(_exactly(source, zstandard.frame_header_size(head)))
-    last = False
-    while not last:
-        header = _exactly(source, 3)
-        fields = int.from_bytes(header, "little")
-        last, repeats_one_byte = bool(fields & 1), fields >> 1 & 3 == 1
-        yield decoder.decompress(header + _exactly(source, 1 if repeats_one_byte else fields >> 3))
-    if head[4] & 4:  # a checksum follows
-        yield decoder.decompress(_exactly(source, 4))
-    if not decoder.eof:
-        raise EOFError
-
-
 def _more(source: Stream) -> bytes:
     if data := source.read_some(_INPUT_BYTES):
         return data
     raise EOFError
-
-
-def _exactly(source: Stream, length: int) -> bytes:
-    data = source.read(length)
-    if len(data) != length:
-        raise EOFError
-    return data

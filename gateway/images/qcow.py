@@ -3,8 +3,7 @@
 
 import zlib
 from collections.abc import Iterator
-
-import zstandard
+from compression.zstd import ZstdDecompressor, ZstdError
 
 from gateway.images.errors import damaged
 from gateway.images.formats import SECTOR
@@ -100,12 +99,12 @@ def _tables(
 
 def _check_last_cluster(file: File, start: int, *, zstd: bool) -> None:
     """Lengths are in sectors, so the last cluster may seem to extend beyond a complete file."""
-    decoder = zstandard.ZstdDecompressor().decompressobj() if zstd else zlib.decompressobj(-15)
+    decoder = ZstdDecompressor() if zstd else zlib.decompressobj(-15)
     try:
         for offset in range(start, file.size, SECTOR):
             decoder.decompress(file.peek(SECTOR, offset))
             if decoder.eof:
                 return
-    except (zlib.error, zstandard.ZstdError) as error:
+    except (zlib.error, ZstdError) as error:
         raise damaged("a compressed cluster is invalid") from error
     raise damaged("the file ends before its last compressed cluster does")

@@ -7,9 +7,9 @@ python restore_backup.py FOLDER BACKUP IMAGE [KEY-FILE]
 import hmac
 import json
 import sys
+from compression import zstd
 from pathlib import Path
 
-import zstandard
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 
@@ -22,7 +22,7 @@ def read(folder: Path, name: str, key: bytes) -> bytes:
     if key:
         cipher = AESGCM(derived(key, name.encode(), b"copygate object"))
         data = cipher.decrypt(data[:12], data[12:], None)
-    return zstandard.ZstdDecompressor().decompress(data)
+    return zstd.decompress(data)
 
 
 def restore(folder: Path, backup: str, image: Path, key: bytes) -> None:

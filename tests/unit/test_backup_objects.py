@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Objects of a backup: in a folder, packed, encrypted."""
 
+from compression import zstd
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import fields
 from datetime import timedelta
@@ -29,6 +30,20 @@ def test_an_object_comes_back_and_a_changed_one_does_not(key: bytes | None) -> N
             seal.open("pieces/a/b", wrong)
     with pytest.raises(StorageError, match="length"):
         seal.open("pieces/a/b", sealed, limit=999)
+
+
+def test_object_cannot_exceed_the_limit_with_a_second_frame_or_without_a_size():
+    seal = Seal(None)
+    assert seal.open("a", seal.close("a", b"one") + seal.close("a", bytes(1000)), 10) == b"one"
+    packer = zstd.ZstdCompressor()
+    with pytest.raises(StorageError, match="length"):
+        seal.open("a", packer.compress(bytes(1000)) + packer.flush(), 10)
+
+
+@pytest.mark.parametrize("size", [0, 1, 4 << 20])
+def test_object_that_is_as_large_as_the_limit_opens(size):
+    seal = Seal(None)
+    assert seal.open("a", seal.close("a", bytes(size), checksum=False), size) == bytes(size)
 
 
 def test_what_is_worth_it_gets_smaller() -> None:
