@@ -57,9 +57,9 @@ class Term:
         work = self.service.housekeeping.tasks() | duties
         work["recording for the daily report"] = self.service.recorder.record_always()
         try:
-            # In a task of its own: in Python 3.11 one in which a group failed counts as being
-            # cancelled for ever, and its next timeout ends it.
-            await asyncio.create_task(_together(work))
+            async with asyncio.TaskGroup() as group:
+                for name, task in work.items():
+                    group.create_task(_told(name, task))
         except ExceptionGroup as group_of_one:
             failed: Exception = group_of_one
             while isinstance(failed, ExceptionGroup):
@@ -71,12 +71,6 @@ class Term:
         with contextlib.suppress(NotLeaderError):
             await self.service.heartbeats.save_positions()
         await self.service.context.store.close()
-
-
-async def _together(work: dict[str, Coroutine[Any, Any, None]]) -> None:
-    async with asyncio.TaskGroup() as group:
-        for name, task in work.items():
-            group.create_task(_told(name, task))
 
 
 async def _told(name: str, work: Coroutine[Any, Any, None]) -> None:

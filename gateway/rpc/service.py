@@ -100,19 +100,12 @@ def methods_of(
     ]
 
 
-def _is_repeated(field: FieldDescriptor) -> bool:
-    # protobuf before 6.31 has only `label`, which later versions give up.
-    if hasattr(field, "is_repeated"):
-        return field.is_repeated
-    return bool(getattr(field, "label", None) == FieldDescriptor.LABEL_REPEATED)
-
-
 @lru_cache(maxsize=256)
 def _string_fields(descriptor: Descriptor) -> tuple[str, ...]:
     return tuple(
         f.name
         for f in descriptor.fields
-        if f.type == FieldDescriptor.TYPE_STRING and not _is_repeated(f)
+        if f.type == FieldDescriptor.TYPE_STRING and not f.is_repeated
     )
 
 

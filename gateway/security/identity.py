@@ -104,13 +104,7 @@ def describe(certificate: bytes) -> Principal:
 
 def validity_of(certificate: Certificate) -> tuple[datetime, datetime]:
     """When a certificate becomes valid, and when it expires."""
-
-    def moment(name: str) -> datetime:
-        # cryptography 42 added the _utc properties and deprecated the others.
-        value: datetime = getattr(certificate, f"{name}_utc", None) or getattr(certificate, name)
-        return value.replace(tzinfo=UTC)
-
-    return moment("not_valid_before"), moment("not_valid_after")
+    return certificate.not_valid_before_utc, certificate.not_valid_after_utc
 
 
 def plain_roles(lines: Iterable[str], ip: str) -> frozenset[str]:
