@@ -1,8 +1,7 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
-// The nbdkit plugin in C: `nbdkit copygate volume=NAME`. Thin by intent: options are in
-// nbdkit_options.c, the opened volumes in nbdkit_volumes.c, and a request is one call of the core.
-// docs/nbdkit.md is the manual.
+// The nbdkit plugin in C: `nbdkit copygate volume=NAME`. It shares nbdkit_callbacks.c with the
+// Python plugin, and a request is one call of the core. docs/nbdkit.md is the manual.
 #include <errno.h>
 #include <stdbool.h>
 #include <stdint.h>
@@ -10,10 +9,9 @@
 #include <string.h>
 
 #include "copygate.h"
+#include "frontends/nbdkit_callbacks.h"
 #include "frontends/nbdkit_handles.h"
 #include "frontends/nbdkit_options.h"
-#include "frontends/nbdkit_renewal.h"
-#include "frontends/nbdkit_startup.h"
 #include "frontends/nbdkit_volumes.h"
 #include "volume/claim.h"
 
@@ -31,8 +29,6 @@
 // A reply with more extents than this would be large, and the client may ask again from its end.
 #define EXTENTS_PER_REPLY 16384
 
-static struct nbd_options options;
-
 static void plugin_dump(void) {
     printf("copygate_version=%s\n", cg_version());
     for (const char *line = nbd_options_help; *line != '\0';) {
@@ -42,73 +38,28 @@ static void plugin_dump(void) {
     }
 }
 
-static int plugin_config(const char *key, const char *value) {
-    return nbd_options_set(&options, key, value);
-}
-
-static int plugin_config_complete(void) {
-    return nbd_options_complete(&options);
-}
-
 static int plugin_get_ready(void) {
-    nbd_renewal_repair(&options.client);
-    if (nbd_handles_init() != 0 || nbd_startup_check_access(options.client.mds) != 0 ||
-        nbd_volumes_check(&options) != 0) {
-        return -1;
-    }
-    return nbd_startup_prepare(nbd_startup_needs_directory(options.client.mds));
+    return nbd_plugin_get_ready("copygate");
 }
 
 static int plugin_after_fork(void) {
-    if (nbd_startup_resume() != 0 || nbd_startup_check_access(options.client.mds) != 0 ||
-        nbd_volumes_start(&options) != 0) {
-        return -1;
-    }
-    if (nbd_startup_finish() != 0) {
-        return -1;
-    }
-    nbd_renewal_start(&options.client);
-    return 0;
+    return nbd_plugin_after_fork("copygate");
 }
 
-static void plugin_cleanup(void) {
-    nbd_renewal_stop();
-    nbd_cache_stop();
-    nbd_volumes_stop();
-}
-
-static void plugin_unload(void) {
-    nbd_options_free(&options);
-}
-
-static const char *plain_name(const char *name) {
-    return name + strspn(name, "/");
+static int add_export(void *exports, const char *name) {
+    return nbdkit_add_export(exports, name, DESCRIPTION);
 }
 
 static int plugin_list_exports(int readonly, int is_tls, struct nbdkit_exports *exports) {
     (void)readonly;
     (void)is_tls;
-    if (options.volume != NULL) {
-        return nbdkit_add_export(exports, plain_name(options.volume), DESCRIPTION);
-    }
-    char **names;
-    unsigned count;
-    if (nbd_volumes_list(&names, &count) != 0) {
-        return -1;
-    }
-    int result = 0;
-    for (unsigned i = 0; i < count && result == 0; i++) {
-        result = nbdkit_add_export(exports, plain_name(names[i]), DESCRIPTION);
-    }
-    cg_volume_names_free(names, count);
-    return result;
+    return nbd_plugin_list_exports(add_export, exports);
 }
 
 static const char *plugin_default_export(int readonly, int is_tls) {
     (void)readonly;
     (void)is_tls;
-    const char *name = options.volume != NULL ? options.volume : options.fallback;
-    return name != NULL && !nbd_startup_has_scan_filter() ? plain_name(name) : "";
+    return nbd_plugin_default_export();
 }
 
 static struct nbd_volume *export_of(const struct nbd_handle *handle) {
@@ -122,29 +73,7 @@ static struct nbd_volume *claim_export(const struct nbd_handle *handle) {
 }
 
 static void *plugin_open(int readonly) {
-    const char *name = nbdkit_export_name();
-    if (name == NULL) {
-        return NULL;
-    }
-    name = plain_name(name);
-    if (options.volume != NULL) {
-        if (name[0] != '\0' && strcmp(name, plain_name(options.volume)) != 0) {
-            nbdkit_error("export %s does not exist: this server exports only volume=%s", name,
-                         options.volume);
-            nbdkit_set_error(ENOENT);
-            return NULL;
-        }
-        name = options.volume;
-    } else if (name[0] == '\0' && options.fallback != NULL) {
-        name = options.fallback;
-    } else if (name[0] == '\0') {
-        nbdkit_error(
-            "the client gave no export name: connect to nbd://HOST/VOLUME, or start nbdkit "
-            "with volume=NAME or default=NAME");
-        nbdkit_set_error(ENOENT);
-        return NULL;
-    }
-    return nbd_handle_open(plain_name(name), readonly != 0);
+    return nbd_plugin_open(readonly != 0);
 }
 
 static void plugin_close(void *handle) {
@@ -287,12 +216,12 @@ static struct nbdkit_plugin plugin = {
     .magic_config_key = "volume",
     .config_help = nbd_options_help,
     .dump_plugin = plugin_dump,
-    .config = plugin_config,
-    .config_complete = plugin_config_complete,
+    .config = nbd_plugin_config,
+    .config_complete = nbd_plugin_config_complete,
     .get_ready = plugin_get_ready,
     .after_fork = plugin_after_fork,
-    .cleanup = plugin_cleanup,
-    .unload = plugin_unload,
+    .cleanup = nbd_plugin_cleanup,
+    .unload = nbd_plugin_unload,
     .list_exports = plugin_list_exports,
     .default_export = plugin_default_export,
     .open = plugin_open,

@@ -20,8 +20,9 @@ static pid_t child;
 static int leash = -1; // the child exits when this pipe closes, also if nbdkit is killed
 
 // Returns 0 or -errno.
-static int renewal_spawn(const struct cg_settings *settings, const char *directory, bool watch) {
-    const char *words[14] = {"copygate",   "--config", "/dev/null", "--mds", settings->mds,
+static int renewal_spawn(const char *command, const struct cg_settings *settings,
+                         const char *directory, bool watch) {
+    const char *words[14] = {command,      "--config", "/dev/null", "--mds", settings->mds,
                              "--identity", directory,  "user",      "renew"};
     size_t count = 9;
     if (settings->mds_grpc != NULL) {
@@ -66,24 +67,25 @@ static struct cg_identity *renewal_identity(const struct cg_settings *settings) 
     return found;
 }
 
-void nbd_renewal_repair(const struct cg_settings *settings) {
+void nbd_renewal_repair(const char *command, const struct cg_settings *settings) {
     assert(leash < 0);
     struct cg_identity *found = renewal_identity(settings);
     if (found != NULL && !cg_identity_is_current(found) &&
-        renewal_spawn(settings, cg_identity_directory(found), false) == 0) {
+        renewal_spawn(command, settings, cg_identity_directory(found), false) == 0) {
         waitpid(child, NULL, 0);
         nbd_renewal_stop();
     }
     cg_identity_close(found);
 }
 
-void nbd_renewal_start(const struct cg_settings *settings) {
+void nbd_renewal_start(const char *command, const struct cg_settings *settings) {
     assert(leash < 0);
     struct cg_identity *found = renewal_identity(settings);
-    int rc = found != NULL ? renewal_spawn(settings, cg_identity_directory(found), true) : 0;
+    int rc =
+        found != NULL ? renewal_spawn(command, settings, cg_identity_directory(found), true) : 0;
     if (rc < 0) {
-        nbdkit_error("cannot run `copygate`, so this process does not renew the identity in %s: %s",
-                     cg_identity_directory(found), strerror(-rc));
+        nbdkit_error("cannot run `%s`, so this process does not renew the identity in %s: %s",
+                     command, cg_identity_directory(found), strerror(-rc));
     }
     cg_identity_close(found);
 }

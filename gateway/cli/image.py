@@ -206,7 +206,7 @@ def copy(app: App, title: str, source: list[str], target: list[str], options: li
     began = time.monotonic()
     done = subprocess.run(
         command, stdin=subprocess.DEVNULL, stderr=subprocess.PIPE, errors="replace",
-        env=plugin_environment("c"), check=False,
+        env=plugin_environment(), check=False,
     )  # fmt: skip
     if done.returncode != 0:
         raise CopygateError(f"{title} failed: {done.stderr.strip()}")

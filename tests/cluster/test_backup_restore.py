@@ -5,9 +5,11 @@ import os
 import random
 import subprocess
 import threading
+from random import Random
 
 import pytest
 from support.advice import await_health, follow_advice
+from support.libnbd import close, connect, nbd
 from support.tools import CLEAN_ENV, COPYGATE, copygate, copygate_json, run, same, which
 from support.up import Up
 from support.waiting import wait_until
@@ -157,3 +159,26 @@ def test_file_is_read_from_a_served_ext4_backup(session, tmp_path):
     wait_until(lambda: not backups.check().unfinished, "the release of the hold")
     copygate("backup", "export", *backup, tmp_path / "disk.qcow2")
     run("qemu-img", "compare", "-F", "raw", tmp_path / "disk.qcow2", image)
+
+
+def test_served_backup_fails_only_the_reads_of_a_lost_piece(session, tmp_path):
+    image, target = tmp_path / "disk.raw", tmp_path / "target"
+    image.write_bytes(content := Random(1).randbytes(16 << 20))
+    Images(session).import_image(image, "holed")
+    Backups(session, str(target)).create("holed")
+    max(target.glob("pieces/*/*"), key=lambda piece: piece.stat().st_size).unlink()
+
+    command = [COPYGATE, "backup", "serve", target, "holed", "--mds", f"unix:{tmp_path}/none"]
+    errors = []
+    with subprocess.Popen(command, env=CLEAN_ENV, stdout=subprocess.PIPE, text=True) as server:
+        try:
+            handle = connect(server.stdout.readline().strip())
+            for offset in range(0, len(content), 128 << 10):  # more failures than channels
+                try:
+                    assert handle.pread(4096, offset) == content[offset : offset + 4096]
+                except nbd.Error as error:
+                    errors.append(error.errno)
+            close(handle)
+        finally:
+            server.terminate()
+    assert errors == ["EIO"] * 32

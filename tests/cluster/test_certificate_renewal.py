@@ -193,10 +193,9 @@ def test_nbdkit_plugin_renews_its_certificate(tmp_path, plugin):
         issue_again(issuer, own.directory, now + 40 * DAY)
         sockets, pidfile = stack.sockets / "kit", tmp_path / "pid"
         options = f"mds={stack.mds_address}", "volume=disk", f"identity={own.directory}"
-        environment = {
-            "COPYGATE_MDS_GRPC": stack.session.grpc_address,
-            "PATH": f"{Path(COPYGATE).parent}:{os.environ['PATH']}",
-        }
+        # The Python plugin finds the command of its own installation.
+        path = f"{Path(COPYGATE).parent}:/usr/bin" if plugin == "c" else "/usr/bin"
+        environment = {"COPYGATE_MDS_GRPC": stack.session.grpc_address, "PATH": path}
         flags = "-U", str(sockets), "-P", str(pidfile)  # it forks into the background
         run(*nbdkit.command(plugin, *options, nbdkit=flags), env=environment)
         pid = int(wait_until(lambda: pidfile.exists() and pidfile.read_text(), "the PID"))

@@ -15,7 +15,7 @@ from support.tools import CLEAN_ENV, COPYGATE, copygate, copygate_json, run
 from support.up import Up
 from support.waiting import wait_until
 
-from gateway.nbd.nbdkit import find_plugin, plugin_environment
+from gateway.nbd.nbdkit import find_plugin
 
 pytestmark = pytest.mark.timeout(120)
 
@@ -157,7 +157,7 @@ def test_two_stores_of_one_user_do_not_meet(tmp_path: Path) -> None:
 @pytest.mark.parametrize("plugin", ["c", "python"])
 def test_nbdkit_finds_the_store_by_itself(plugin: str, tmp_path: Path) -> None:
     words = ["nbdkit", "-U", "-", *find_plugin(plugin), "volume=disk", "--run", 'nbdinfo "$uri"']
-    environment = plugin_environment(plugin) | CLEAN_ENV
+    environment = CLEAN_ENV
     assert "this user has no cluster running" in run(*words, env=environment, status=1).stderr
     with Up(tmp_path / "a"):
         assert "export-size: 1073741824" in run(*words, env=environment).stdout

@@ -243,7 +243,7 @@ def test_bad_plugin_options_are_refused(stack: Stack, plugin: str, option: str) 
         timeout=LIMIT_S,
         check=False,
         text=True,
-        env=started.daemon.environment | _plugin_environment(plugin),
+        env=started.daemon.environment,
     )
     stack.gateways.clear()
     assert done.returncode == 1, done.stderr
@@ -264,12 +264,6 @@ def _nbdkit_command(daemon: Daemon) -> list[str]:
     finally:
         daemon.stop()
     return [word.decode() for word in raw.rstrip(b"\0").split(b"\0")]
-
-
-def _plugin_environment(plugin: str) -> dict[str, str]:
-    from gateway.nbd.nbdkit import plugin_environment
-
-    return plugin_environment(plugin) if plugin == "python" else {}
 
 
 def test_up_serves_and_ends_cleanly(tmp_path: Path, stack_factory: Callable[..., Stack]) -> None:

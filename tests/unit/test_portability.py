@@ -1,9 +1,12 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """What a system other than Debian needs; see "Other systems" in docs/installation.md."""
 
+import ast
 import os
 import platform
 import re
+import sys
+import sysconfig
 from pathlib import Path
 
 import pytest
@@ -12,6 +15,8 @@ from support.tools import ROOT, run, which
 import gateway
 
 INSTALL_DEPS = ROOT / "packaging/install-deps.sh"
+INTERPRETER = f".python-{sysconfig.get_python_version()}"
+DEBIAN_PYTHON = "/usr/bin/python3"
 
 
 def path_with(folder, **scripts):
@@ -31,6 +36,43 @@ def test_no_symbol_needs_a_glibc_above_2_34():
     assert not {name for minor, name in symbols if int(minor) > 34 and not renamed.fullmatch(name)}
 
 
+@pytest.mark.parametrize("name", ["nbd/plugin.py", "backup/operations/plugin.py"])
+def test_nbdkit_plugin_needs_only_python_3_11_and_its_standard_library(name):
+    source = (ROOT / "gateway" / name).read_text()
+    tree = ast.parse(source, feature_version=(3, 11))
+    tree.body = [n for n in tree.body if not ast.unparse(n).startswith("if TYPE_CHECKING:")]
+    modules = {n.module for n in ast.walk(tree) if isinstance(n, ast.ImportFrom)}
+    modules |= {a.name for n in ast.walk(tree) if isinstance(n, ast.Import) for a in n.names}
+    assert {module.partition(".")[0] for module in modules} - sys.stdlib_module_names == {"nbdkit"}
+    assert "__future__" in modules, "Python 3.11 would evaluate the annotations"
+    run(DEBIAN_PYTHON, "-c", f"import {', '.join(modules - {'nbdkit'})}")
+
+
+def make_in(folder, *words, **options):
+    places = (f"VENV={folder}/venv", f"BUILD={folder}/build")
+    return run("make", "-C", ROOT, *places, *words, **options)
+
+
+def test_make_stops_before_it_installs_anything_with_an_old_python(tmp_path):
+    done = make_in(tmp_path, f"PYTHON={DEBIAN_PYTHON}", "demo", status=2)
+    assert run(DEBIAN_PYTHON, "--version").stdout.strip() in done.stderr
+    assert "uv python install 3.15" in done.stderr
+    assert "install-deps" not in done.stdout
+    assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize(
+    ("python", "is_kept"), [(DEBIAN_PYTHON, False), (sys.executable, True)], ids=["old", "same"]
+)
+def test_make_replaces_only_an_environment_of_another_python(tmp_path, python, is_kept):
+    venv = tmp_path / "venv"
+    run(python, "-m", "venv", "--without-pip", venv)
+    (venv / ".ready").touch()
+    make_in(tmp_path, f"PYTHON={sys.executable}", venv / INTERPRETER)
+    assert platform.python_version() in run(venv / "bin/python", "--version").stdout
+    assert (venv / ".ready").exists() == is_kept
+
+
 def test_without_apt_the_packages_are_named_and_the_build_continues(tmp_path):
     said = run(INSTALL_DEPS, "build", "demo", env=path_with(tmp_path)).stderr
     assert "liburing-dev" in said
@@ -46,7 +88,9 @@ def test_without_root_the_missing_packages_are_named_and_the_build_continues(tmp
     for tool in ("mkdir", "touch", "find", "nproc", "date"):
         (tmp_path / tool).symlink_to(which(tool))
     stamp = tmp_path / ".deps-demo"
-    said = run(*as_user, which("make"), "-C", ROOT, f"VENV={tmp_path}", stamp, env=env).stderr
+    (tmp_path / INTERPRETER).touch()
+    make = (which("make"), "-C", ROOT, f"VENV={tmp_path}", f"PYTHON={sys.executable}")
+    said = run(*as_user, *make, stamp, env=env).stderr
     assert "still missing: fio\n" in said
     assert not stamp.exists(), "a later run as root would install nothing"
 
