@@ -3,39 +3,24 @@
 
 import contextlib
 import os
-import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import click
 
-from gateway.base.progress import Monitor
-from gateway.base.timeouts import STORE_TIMEOUT as STORE_TIMEOUT  # noqa: PLC0414
 from gateway.cli.app import VOLUME, App, pass_app
 from gateway.cli.progress import progress_bar
 from gateway.errors import CopygateError, InvalidArgumentError, StorageError
 from gateway.images import formats
-from gateway.images.formats import SIZE_MIN as SIZE_MIN  # noqa: PLC0414
-from gateway.images.qemu import run_json as run_json  # noqa: PLC0414
-from gateway.images.qemu import tool
-from gateway.nbd.nbdkit import plugin_environment
 from gateway.units import format_size
-from gateway.volumes.names import volume_path
 lazy from gateway.api.images import ImageCopy, Images
 lazy from gateway.backup.operations.results import LostRange
-lazy from gateway.images.source import measure
-lazy from gateway.records import Volume
 
 # A string, because Path would turn the file "./-" into "-".
 image_argument = click.argument("image", type=click.Path(readable=False, allow_dash=True))
-_threads = click.option(
-    "--threads", type=click.IntRange(1, 64), default=8, hidden=True,
-    help="Number of threads that copy data.",
-)  # fmt: skip
 
 
 def format_option(disks: tuple[str, ...], default: str) -> Callable[[Any], Any]:
@@ -65,7 +50,6 @@ def format_option(disks: tuple[str, ...], default: str) -> Callable[[Any], Any]:
     "--if-id", type=click.IntRange(1), metavar="ID",
     help="With --overwrite: fail unless the volume exists and has this ID.",
 )  # fmt: skip
-@_threads
 @pass_app
 def import_image(
     app: App, *, image: str, volume: str, image_format: str | None, **options: Any
@@ -100,7 +84,6 @@ skip_damaged_option = click.option(
 @format_option(formats.WRITABLE, "from the suffix of IMAGE, otherwise raw")
 @click.option("--overwrite", is_flag=True, help="Replace an existing file, or write to a device.")
 @skip_damaged_option
-@_threads
 @pass_app
 def export_image(
     app: App, *, volume: str, image: str, image_format: str | None, **options: Any
@@ -156,58 +139,3 @@ def _line(done: ImageCopy, what: str) -> str:
         f"{what}: {format_size(done.size)} with {format_size(done.data_bytes)} of data, "
         f"in {done.seconds:.1f} s ({rate}/s)"
     )
-
-
-# The rest keeps this module's former public names working. New code uses gateway.api.images.
-
-QCOW2_MAGIC = b"QFI\xfb"
-
-
-@dataclass(frozen=True)
-class Image:
-    """A disk image on this machine."""
-
-    path: Path
-    format: str
-    virtual_bytes: int
-    data_bytes: int
-
-
-@dataclass(frozen=True)
-class Place:
-    """The path, size and allocated bytes of a volume."""
-
-    path: str
-    size: int
-    allocated: int
-
-    @classmethod
-    def of(cls, name: str, volume: Volume) -> Place:
-        """Describes a volume that was found under `name`."""
-        return cls(volume_path(name), volume.size, volume.allocated)
-
-
-def examine(path: Path, image_format: str | None, allow_backing: bool) -> Image:
-    """Finds out the format and size of an image."""
-    wanted = formats.parse(image_format, formats.READABLE) if image_format else None
-    return Image(path, *measure(path, wanted, allow_backing=allow_backing))
-
-
-@contextlib.contextmanager
-def progress(app: App, title: str) -> Iterator[Callable[[int], None]]:
-    """A progress bar that takes percentages."""
-    with progress_bar(app) as bar:
-        yield lambda percent: Monitor(bar).report(title, percent, 100, "percent")
-
-
-def copy(app: App, title: str, source: list[str], target: list[str], options: list[str]) -> float:
-    """Runs nbdcopy and returns the seconds that it took."""
-    command = [tool("nbdcopy", "libnbd-bin"), "--flush", *options, "--", *source, *target]
-    began = time.monotonic()
-    done = subprocess.run(
-        command, stdin=subprocess.DEVNULL, stderr=subprocess.PIPE, errors="replace",
-        env=plugin_environment(), check=False,
-    )  # fmt: skip
-    if done.returncode != 0:
-        raise CopygateError(f"{title} failed: {done.stderr.strip()}")
-    return time.monotonic() - began
