@@ -8,15 +8,14 @@ import random
 import re
 import shlex
 import struct
+import threading
+from subprocess import PIPE, Popen
 
 import copygate
 
 from gateway import core
-from support.libnbd import load_system_module
 from support.tools import ROOT, run, same
 from support.waiting import wait_until
-
-rados, rbd = load_system_module("rados"), load_system_module("rbd")
 
 OBJECT_ORDER = 17
 OBJECT = 1 << OBJECT_ORDER
@@ -57,18 +56,23 @@ class Site:
         self.user = ceph.create_user(self.osd_caps, self.mon_caps)
         self._exits = contextlib.ExitStack()
         enter = self._exits.enter_context
-        self.admin = enter(
-            rados.Rados(conffile=str(ceph.conf), conf={"rbd_default_clone_format": "2"})
-        )
+        admin = ["/usr/bin/python3", "-I", ROOT / "tests/support/rbd_admin.py", ceph.conf]
+        self._admin = enter(Popen(admin, stdin=PIPE, stdout=PIPE, text=True))
+        self._calling = threading.Lock()
         self.client = enter(core.Client(stack.mds_address))
         self.cluster = enter(
             copygate.connect(stack.mds_address, mds_grpc=f"127.0.0.1:{stack.grpc_port}")
         )
         for name in (self.images, self.parents):
-            with self.admin.open_ioctx(name) as pool:
-                rbd.RBD().mirror_mode_set(pool, rbd.RBD_MIRROR_MODE_IMAGE)
-                # Mirror snapshots need the record of a peer. No daemon runs that would contact it.
-                rbd.RBD().mirror_peer_add(pool, "peer", "client.peer")
+            self.call("enable_mirroring", name)
+
+    def call(self, *words):
+        """Calls a function of rbd_admin.py."""
+        with self._calling:
+            print(json.dumps(words), file=self._admin.stdin, flush=True)
+            reply = json.loads(self._admin.stdout.readline())
+        assert "error" not in reply, reply
+        return reply["result"]
 
     def _documented_capabilities(self):
         """Those of the manual's example, with this site's pools."""
@@ -140,35 +144,23 @@ class Trial:
             self.user = site.ceph.create_user(site.osd_caps, site.mon_caps)
         self.uuid = self.volumes.link(self.path, f"rbd:{self.linked}", ceph_user=self.user).uuid
 
-    def _open_pool(self, spec):
-        name, _, namespace = spec.partition("/")
-        pool = self.site.admin.open_ioctx(name)
-        pool.set_namespace(namespace)
-        return pool
-
     def _create(self, where, name, parent, *offsets):
         """Creates an image with data at the offsets, and an object that holds only zeros."""
         site, is_parent = self.site, where == self.site.parents
         if self.case.namespace and not is_parent:
-            with self._open_pool(where) as pool:
-                rbd.RBD().namespace_create(pool, name)
+            site.call("create_namespace", where, name)
             where += f"/{name}"
         data_pool = site.parent_data if is_parent else site.data
         layout = {"order": OBJECT_ORDER, "data_pool": data_pool if self.is_coded else None}
-        with self._open_pool(where) as pool:
-            if parent:
-                with self._open_pool(parent["pool"]) as source:
-                    rbd.RBD().clone(source, parent["name"], "base", pool, name, **layout)
-            else:
-                rbd.RBD().create(pool, name, SIZE, old_format=False, **layout)
-            with rbd.Image(pool, name) as image:
-                pieces = {offset: self.random.randbytes(PIECE) for offset in offsets}
-                for offset, data in (pieces | {7 * OBJECT: bytes(PIECE)}).items():
-                    image.write(data, offset)
-                    self.model[offset : offset + PIECE] = data
-                if is_parent or not self.is_writable:
-                    image.create_snap("base" if is_parent else "linked")
-                return {"pool": where, "name": name, "image": f"{where}/{name}", "id": image.id()}
+        site.call("create", where, name, SIZE, parent, layout)
+        pieces = {offset: self.random.randbytes(PIECE) for offset in offsets}
+        pieces[7 * OBJECT] = bytes(PIECE)
+        for offset, data in pieces.items():
+            self.model[offset : offset + PIECE] = data
+        snapshot = "base" if is_parent else None if self.is_writable else "linked"
+        written = [(offset, data.hex()) for offset, data in pieces.items()]
+        image_id = site.call("fill", where, name, written, snapshot)
+        return {"pool": where, "name": name, "image": f"{where}/{name}", "id": image_id}
 
     def _create_files(self):
         data = self.random.randbytes(PIECE)
@@ -286,14 +278,7 @@ class Trial:
     def _find(self, spec):
         """Returns the ID and size of an image or snapshot, or None."""
         where, name, snapshot = re.fullmatch(r"(.+)/([^@]+)(?:@(.+))?", spec).groups()
-        with (
-            contextlib.suppress(rbd.ImageNotFound),
-            self._open_pool(where) as pool,
-            rbd.Image(pool, name, snapshot, read_only=True) as image,
-        ):
-            snapshots = {entry["name"]: entry["id"] for entry in image.list_snaps()}
-            return image.id(), snapshots.get(snapshot), image.size()
-        return None
+        return self.site.call("find", where, name, snapshot)
 
     def _listed_image(self, volume):
         """None while the volume or its listing is behind Ceph."""
@@ -301,7 +286,7 @@ class Trial:
         [entry] = self.volumes.list(self.name)
         assert entry.uuid == self.uuid
         link, spec = entry.link, entry.link.image.removeprefix("rbd:")
-        is_current = self._find(spec) == (link.image_id, link.snapshot_id, entry.size)
+        is_current = self._find(spec) == [link.image_id, link.snapshot_id, entry.size]
         return spec if is_current and entry.size == volume.info().size else None
 
     def _check(self, volume, offset):

@@ -44,6 +44,7 @@ def test_nbdkit_plugin_needs_only_python_3_11_and_its_standard_library(name):
     modules = {n.module for n in ast.walk(tree) if isinstance(n, ast.ImportFrom)}
     modules |= {a.name for n in ast.walk(tree) if isinstance(n, ast.Import) for a in n.names}
     assert {module.partition(".")[0] for module in modules} - sys.stdlib_module_names == {"nbdkit"}
+    assert not any(getattr(node, "is_lazy", False) for node in tree.body)
     assert "__future__" in modules, "Python 3.11 would evaluate the annotations"
     run(DEBIAN_PYTHON, "-c", f"import {', '.join(modules - {'nbdkit'})}")
 
