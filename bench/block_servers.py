@@ -135,9 +135,13 @@ class Up(contextlib.ExitStack):
             lambda job: iscsi.run_load(program, [tgtd.url], job, pids), self.folder, size, self
         )
 
+    def copygate(self, *words: str) -> None:
+        """Runs a command of this cluster's build."""
+        run(self._command, *words, env=self._env)
+
     def snapshot(self, action: str, name: str) -> None:
         """Creates or deletes one."""
-        run(self._command, "snapshot", action, name, env=self._env)
+        self.copygate("snapshot", action, name)
 
     def has_dirty_chunks(self) -> bool:
         """With one replica: whether a checkpoint has yet to save something."""

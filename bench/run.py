@@ -40,6 +40,7 @@ from images import judge_images, measure_images
 from iscsi import IscsiLoads
 from iscsi_copy import measure_iscsi_copy
 from iscsi_portal import measure_iscsi_portal
+from last_release import measure_last_release
 from limits import judge_limits, measure_limits
 from linked import measure_ceph
 from loads import Loads
@@ -59,7 +60,7 @@ from windows import judge_windows, measure_windows
 
 _PARTS = (*block_loads.PARTS, "random", "sequential", "up", "split", "windows", "images", "limits")
 _PARTS += ("csi", "ceph", "web", "status", "steady", "iscsi-copy", "iscsi-portal", "fio-engine")
-_PARTS += ("fs", "fs-large", "fs-names", "fs-s3", "fs-services")
+_PARTS += ("fs", "fs-large", "fs-names", "fs-s3", "fs-services", "last-release")
 _PARTS += ("replica-pauses", "replica-failover", "replica-idle", "replica-tls")  # parts of replicas
 _PARTS += ("witness", "witness-pauses", "witness-catch-up", "witness-writes")
 _PARTS += ("rpc", "checksums", "rdma", "availability", "floating", "catch-up", *compare_loads.PARTS)
@@ -137,6 +138,7 @@ def measure_ratios(
         ("fio-engine", measure_fio_engine),
         ("iscsi-copy", measure_iscsi_copy),
         ("iscsi-portal", measure_iscsi_portal),
+        ("last-release", measure_last_release),
     ):
         if not only or part in only:
             found += measure(folder, rounds)
