@@ -1,10 +1,8 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Features that need Copygate's own store, and earlier releases, refuse a linked volume."""
+"""Features that need Copygate's own store refuse a linked volume."""
 
 import pytest
-from compat.releases import BUILD_TIMEOUT_S, RELEASES, HistoryMissingError, build_release
 from support.process import tcp_accepts
-from support.tools import run
 from support.waiting import wait_until
 
 from gateway.base.session import Session
@@ -64,29 +62,3 @@ def test_csi_and_file_systems_refuse_a_link(stack):
             Catalog(session, "kubernetes").volume("filesystems/f/data-1")
         with pytest.raises(InvalidArgumentError, match="CephFS"):
             volume.create(session, fs_pb2.FileSystem(name="f", uuid="1"))
-
-
-@pytest.mark.timeout(BUILD_TIMEOUT_S)
-def test_earlier_release_never_serves_a_link_as_an_empty_volume(stack, ceph):
-    try:
-        release = build_release(RELEASES[2])
-    except HistoryMissingError as error:
-        pytest.skip(str(error))
-    stack.create_volume("v", "8M")
-    client = f"import gateway.core as c; c.Client({stack.mds_address!r})"
-    read = (release.python, "-P", "-c", f"{client}.open_volume('v', read_only=True).pread(1, 0)")
-    assert "upgrade" in run(*read, status=1).stderr
-
-    stack.mds.stop()
-    current, stack.mds.argv[0] = stack.mds.argv[0], str(release.copygate)
-    stack.mds.start()
-    for names in (("v", "w"), ("w", "v")):  # the older MDS rewrites the record
-        stack.copygate("volume", "rename", *names)
-    assert "layout" in run(*read, status=1).stderr
-    stack.copygate("volume", "link", "w", f"rbd:rbd/{ceph.create_image('8M')}", status=11)
-
-    stack.mds.stop()
-    stack.mds.argv[0] = current
-    stack.mds.start()
-    [found] = stack.copygate_json("volume", "list", "--used")
-    assert (found["link"]["fsid"], found["used"]) == (ceph.fsid, 0)

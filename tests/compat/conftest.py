@@ -2,12 +2,12 @@
 """The builds of the released commits."""
 
 import pytest
-from compat.releases import RELEASES, Build, HistoryMissingError, build_release
+from compat.releases import LATEST, Build, HistoryMissingError, build_release
 
 
-@pytest.fixture(params=RELEASES)
+@pytest.fixture(params=[LATEST])
 def release(request: pytest.FixtureRequest) -> Build:
-    """Each release. The first use in a checkout builds it."""
+    """The latest release, unless the test names others. The first use in a checkout builds it."""
     try:
         return build_release(request.param)
     except HistoryMissingError as error:

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Builds the released commits from git history, once each, into build/releases/COMMIT.
 
-A release gets a virtual environment that holds only its own package. The dependencies are those of
-the environment that runs the tests, so a build needs no network. Checkouts can share the builds
-through a symbolic link.
+A release gets a virtual environment of Debian's Python, with the dependencies that it names. Those
+before 0.7.0 call `os.memfd_create`, which some other builds of Python lack. Checkouts can share the
+builds through a symbolic link.
 """
 
 import argparse
@@ -11,25 +11,24 @@ import fcntl
 import os
 import shutil
 import sys
-import sysconfig
+import tomllib
 from dataclasses import dataclass
 from pathlib import Path
 
 from support.tools import ROOT, run, which
 
-# Oldest first. Add each new release here.
-RELEASES = ("46a71d0", "ae6f73d", "f637c743", "40912317", "a93e1b36", "de8bc43a", "266153f2")
+# Oldest first. Add each new release here. The stored data of all of them must open.
+RELEASES = (
+    *("46a71d0", "ae6f73d", "f637c743", "40912317"),
+    *("a93e1b36", "de8bc43a", "266153f2", "2a18b7a1"),
+)
+# The only one whose programs run beside the current ones.
+LATEST = RELEASES[-1]
 
+PYTHON = "/usr/bin/python3"
 CACHE = ROOT / "build" / "releases"
 BUILD_TIMEOUT_S = 3600
-
-# 46a71d0 generates its protobuf modules with grpcio-tools, which is no dependency of the current
-# tree. The system's generators take the same arguments.
-_GRPC_TOOLS_PROTOC = """\
-import os, shutil, sys
-plugin = "--plugin=protoc-gen-grpc_python=" + shutil.which("grpc_python_plugin")
-os.execvp("protoc", ["protoc", plugin, *sys.argv[1:]])
-"""
+_PIP_INSTALL = ("-m", "pip", "install", "--quiet", "--disable-pip-version-check")
 
 
 @dataclass(frozen=True)
@@ -52,7 +51,8 @@ class Build:
     @property
     def site_packages(self) -> Path:
         """The directory that holds the installed `gateway` package."""
-        return Path(sysconfig.get_path("platlib", "venv", {"platbase": str(self.venv)}))
+        [directory] = self.venv.glob("lib/python3*/site-packages")
+        return directory
 
 
 CURRENT = Build(ROOT, Path(sys.prefix))
@@ -71,7 +71,7 @@ def build_release(commit: str, *, optimized: bool = False) -> Build:
     directory = cache.resolve() / commit
     build = Build(directory / "source", directory / "venv")
     stamp = directory / "built-for"
-    environment = f"{sys.version}\n{directory}\n"
+    environment = f"{run(PYTHON, '--version').stdout}{directory}\n"
     cache.mkdir(parents=True, exist_ok=True)
     with (cache / f"{commit}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
@@ -82,16 +82,7 @@ def build_release(commit: str, *, optimized: bool = False) -> Build:
             _create_environment(build)
             _install(build, "" if optimized else "-O0 -g0")
             stamp.write_text(environment)
-        _link_dependencies(build)
     return build
-
-
-def enable_mounts(build: Build) -> None:
-    """f637c743 mounts with pyfuse3, which the current tree does not use. This needs PyPI."""
-    if "pyfuse3" in (build.source / "pyproject.toml").read_text():
-        with (CACHE / "pyfuse3.lock").open("w") as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX)
-            run(build.python, "-m", "pip", "install", "pyfuse3>=3.2.1", timeout=BUILD_TIMEOUT_S)
 
 
 def _require_commit(commit: str) -> None:
@@ -112,20 +103,13 @@ def _export_source(commit: str, build: Build) -> None:
 
 
 def _create_environment(build: Build) -> None:
-    run(sys.executable, "-m", "venv", "--without-pip", build.venv)
-    _link_dependencies(build)
-    generator = build.site_packages / "grpc_tools"
-    generator.mkdir()
-    (generator / "__init__.py").touch()
-    (generator / "protoc.py").write_text(_GRPC_TOOLS_PROTOC)
-
-
-def _link_dependencies(build: Build) -> None:
-    # Entries of a .pth file come after the environment's own packages, so the release's `gateway`
-    # hides the current one. Other tests may be starting the release right now.
-    temporary = build.site_packages / "dependencies.new"
-    temporary.write_text(f"{CURRENT.site_packages}\n")
-    temporary.replace(temporary.with_suffix(".pth"))
+    pyproject = tomllib.loads((build.source / "pyproject.toml").read_text())
+    project = pyproject["project"]
+    requirements = [*pyproject["build-system"]["requires"], *project["dependencies"]]
+    for extra in ("fs", "web"):
+        requirements += project["optional-dependencies"].get(extra, [])
+    run(PYTHON, "-m", "venv", build.venv)
+    run(build.python, *_PIP_INSTALL, *requirements, timeout=BUILD_TIMEOUT_S)
 
 
 def _install(build: Build, optimization: str) -> None:
@@ -134,12 +118,11 @@ def _install(build: Build, optimization: str) -> None:
     # pip before 23.1 passes only the last of several setup-args to meson.
     flags = f"{os.environ.get('CFLAGS', '')} {optimization}"
     run(
-        *(build.python, "-m", "pip", "install", "--quiet", "--disable-pip-version-check"),
-        *("--no-index", "--no-build-isolation", "--no-deps", "--ignore-installed"),
+        *(build.python, *_PIP_INSTALL, "--no-index", "--no-build-isolation", "--no-deps"),
         "--config-settings=setup-args=-Dwerror=false",
         f"--config-settings=compile-args=-j{len(os.sched_getaffinity(0))}",
         build.source,
-        env={"PATH": f"{CURRENT.venv / 'bin'}:{os.environ['PATH']}", "CFLAGS": flags},
+        env={"PATH": f"{build.venv / 'bin'}:{os.environ['PATH']}", "CFLAGS": flags},
         timeout=BUILD_TIMEOUT_S,
     )
 
@@ -147,7 +130,7 @@ def _install(build: Build, optimization: str) -> None:
 def main():
     parser = argparse.ArgumentParser(description="Builds the releases that the tests run.")
     parser.add_argument("--latest", action="store_true", help="only the one that CI uses")
-    for commit in RELEASES[-1:] if parser.parse_args().latest else RELEASES:
+    for commit in [LATEST] if parser.parse_args().latest else RELEASES:
         print(f"Preparing release {commit}", flush=True)
         try:
             build_release(commit)

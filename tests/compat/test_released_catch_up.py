@@ -62,7 +62,6 @@ class Cluster(Stack):
 
 
 @pytest.mark.parametrize("released", ["leader", "replica"])
-@pytest.mark.parametrize("release", ["266153f2"], indirect=True)
 def test_state_copy_between_releases_keeps_every_snapshot(
     release, released, data_folder, monkeypatch
 ):

@@ -1,27 +1,18 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""File systems and mounts of the releases that have them, with data in each kind of place."""
+"""The file systems of each release, and the latest one's mounts and services, in each place."""
 
 import os
 
 import pytest
 from compat import file_tree
-from compat.releases import BUILD_TIMEOUT_S, RELEASES, enable_mounts
+from compat.releases import BUILD_TIMEOUT_S, CURRENT, RELEASES
 from support.fs import Shares, needs_fuse
-from support.process import ProcessError, says
+from support.process import says
 from support.s3_faults import S3
-from support.stack import Stack
+from support.stack import REGISTERED, Stack
+from support.waiting import wait_until
 
 pytestmark = [needs_fuse, pytest.mark.timeout(BUILD_TIMEOUT_S)]
-
-with_file_systems = pytest.mark.parametrize("release", RELEASES[2:], indirect=True)
-# Stages and named services were released together, in a93e1b36.
-before_a93e1b36 = pytest.mark.parametrize("release", RELEASES[2:4], indirect=True)
-since_a93e1b36 = pytest.mark.parametrize("release", RELEASES[4:], indirect=True)
-
-
-@pytest.fixture(autouse=True)
-def _mounts(release):
-    enable_mounts(release)
 
 
 @pytest.fixture
@@ -39,16 +30,54 @@ def assert_mounts_share(first, second):
         assert is_same
 
 
-@with_file_systems
-def test_file_systems_open_whole_and_old_mounts_keep_working(release, stack, s3, tmp_path):
-    places = {"volume": (), "directory": ("--data", tmp_path / "data"), "s3": ("--data", s3.url())}
+def write_in_each_place(shares, s3, directory):
+    """Returns the names of the file systems."""
+    places = {"volume": (), "directory": ("--data", directory), "s3": ("--data", s3.url())}
+    for name, options in places.items():
+        shares.fs("create", name, *options)
+        point = shares.mount(name)
+        file_tree.write(point)
+        shares.fs("unmount", point)
+    return list(places)
+
+
+@pytest.mark.parametrize("release", RELEASES[2:], indirect=True)
+def test_released_file_systems_open_whole(release, data_folder, tmp_path):
+    with S3(tmp_path / "s3") as s3:
+        stack = Stack(data_folder, env=s3.environment)
+        daemons = (stack.mds, stack.chunkserver)
+        try:
+            # Stack.start() would call the release's MDS with the current library.
+            for daemon in daemons:
+                daemon.argv[0] = str(release.copygate)
+                daemon.start()
+            wait_until(lambda: says(stack.chunkserver.log, REGISTERED), "registration")
+            with Shares(stack, program=release.copygate) as old:
+                service = old.service().start()
+                names = write_in_each_place(old, s3, tmp_path / "data")
+                assert service.stop() == 0
+            for daemon in reversed(daemons):
+                assert daemon.stop() == 0
+                daemon.argv[0] = str(CURRENT.copygate)
+
+            with Shares(stack.start()) as new:
+                new.service().start()
+                for name in names:
+                    new.assert_clean(name)
+                    new.fs("trash", "restore", name, file_tree.DELETED)
+                    first, second = (new.mount(name, "--cache-size=none") for _ in range(2))
+                    file_tree.compare(first)
+                    assert_mounts_share(first, second)
+                    new.assert_clean(name)
+        finally:
+            stack.stop(clean=False)
+    assert not s3.overwritten
+
+
+def test_old_mounts_keep_working_through_an_upgrade_of_the_service(release, stack, s3, tmp_path):
     with Shares(stack, program=release.copygate) as old, Shares(stack) as new:
         service = old.service().start()
-        for name, options in places.items():
-            old.fs("create", name, *options)
-            point = old.mount(name)
-            file_tree.write(point)
-            old.fs("unmount", point)
+        places = write_in_each_place(old, s3, tmp_path / "data")
         survivors = {name: old.mount(name, "--cache-size=none") for name in places}
         assert service.stop() == 0
         service.argv[0] = new.program
@@ -66,64 +95,6 @@ def test_file_systems_open_whole_and_old_mounts_keep_working(release, stack, s3,
     assert not s3.overwritten
 
 
-@before_a93e1b36
-def test_old_mount_works_on_new_file_system_unless_it_is_staged(release, stack, s3, tmp_path):
-    with Shares(stack) as new, Shares(stack, program=release.copygate) as old:
-        new.service().start()
-        new.fs("create", "directory", "--data", tmp_path / "data")
-        new.fs("create", "direct", "--data", s3.url())
-        for name in ("directory", "direct"):
-            assert_mounts_share(old.mount(name), new.mount(name))
-        new.fs("create", "staged", "--data", s3.url(), "--stage", "64M")
-        for options in ((), ("--read-only",)):
-            with pytest.raises(ProcessError, match="upgrade Copygate"):
-                old.mount("staged", *options)
-
-
-@before_a93e1b36
-def test_old_programs_work_on_the_default_service_and_are_refused_elsewhere(release, stack):
-    with Shares(stack, program=release.copygate) as old, Shares(stack) as new:
-        service = old.service().start()
-        old.fs("create", "first")
-        survivor = old.mount("first")
-        new.service("--service", "b", name="b").start()
-        for words in (("create", "first2", "--service", "b"), ("move", "first", "b")):
-            assert "too old" in new.fs(*words, status=None)["error"]["message"]
-
-        assert service.stop() == 0
-        service.argv[0] = new.program
-        service.start()
-        new.fs("create", "first", "--service", "b", status=4)
-        new.fs("create", "second", "--service", "b")
-        assert_mounts_share(survivor, old.mount("first"))
-        with pytest.raises(ProcessError, match="upgrade Copygate"):
-            old.mount("second")
-        for words in (("create", "second"), ("delete", "second", "--yes"), ("list",)):
-            assert "upgrade Copygate" in old.fs(*words, status=None)["error"]["message"]
-
-        for name, reason in ((service.name, "too old"), ("b", "another --etcd-prefix")):
-            for running in (service, *new.services):
-                running.stop()
-            refused = old.service(name=name)
-            refused.launch()
-            assert (refused.wait() != 0, says(refused.log, reason)) == (True, True)
-
-
-@before_a93e1b36
-def test_old_mds_serves_the_default_service_and_refuses_a_named_one(release, data_folder):
-    stack = Stack(data_folder)
-    for daemon in (stack.mds, *stack.chunkservers):
-        daemon.argv[0] = str(release.copygate)
-    with stack, Shares(stack) as new:
-        new.service().start()
-        new.fs("create", "shared")
-        assert [one["name"] for one in new.fs("list")] == ["shared"]
-        named = new.service("--service", "b")
-        named.launch()
-        assert (named.wait(), says(named.log, "MDS is too old")) == (2, True)
-
-
-@since_a93e1b36
 def test_old_mount_works_on_every_new_file_system(release, stack, s3, tmp_path):
     places = {
         "directory": ("--data", tmp_path / "data"),
@@ -138,7 +109,6 @@ def test_old_mount_works_on_every_new_file_system(release, stack, s3, tmp_path):
     assert not s3.overwritten
 
 
-@since_a93e1b36
 def test_file_system_moves_between_old_and_new_services(release, stack):
     with Shares(stack, program=release.copygate) as old, Shares(stack) as new:
         old.service().start()
@@ -156,7 +126,6 @@ def test_file_system_moves_between_old_and_new_services(release, stack):
         new.assert_clean("shared")
 
 
-@since_a93e1b36
 def test_old_mds_serves_the_default_service_and_a_named_one(release, data_folder):
     stack = Stack(data_folder)
     for daemon in (stack.mds, *stack.chunkservers):

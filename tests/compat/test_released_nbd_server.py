@@ -8,7 +8,7 @@ import signal
 from collections.abc import Iterator
 
 import pytest
-from compat.releases import BUILD_TIMEOUT_S, CURRENT, RELEASES, Build
+from compat.releases import BUILD_TIMEOUT_S, CURRENT, Build
 from support.libnbd import close, connect, nbd, unix_uri
 from support.process import Daemon, runs, unix_accepts
 from support.stack import Stack
@@ -63,7 +63,6 @@ def server(stack: Stack) -> Iterator[Installation]:
         wait_until(lambda: not runs(pid), "the end of the successor")
 
 
-@pytest.mark.parametrize("release", RELEASES[1:], indirect=True)
 def test_connections_survive_an_upgrade_from_the_release(
     release: Build, server: Installation, stack: Stack
 ) -> None:
@@ -93,17 +92,4 @@ def test_connections_survive_an_upgrade_from_the_release(
     with pytest.raises(nbd.Error):
         sleeper.pwrite(b"late", 0)
     writer.pwrite(b"still", 0)
-    close(handle)
-
-
-# This release reads only format 1.
-@pytest.mark.parametrize("release", ["ae6f73d"], indirect=True)
-def test_server_keeps_its_connections_if_the_successor_is_the_release(
-    release: Build, server: Installation
-) -> None:
-    server.start(CURRENT)
-    handle = connect(server.uri)
-    handle.pwrite(b"before", 0)
-    assert "restart" in server.upgrade(release)
-    assert handle.pread(6, 0) == b"before"
     close(handle)

@@ -10,7 +10,7 @@ import itertools
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from compat.releases import BUILD_TIMEOUT_S, CURRENT, RELEASES
+from compat.releases import BUILD_TIMEOUT_S, CURRENT
 from compat.workload import BLOCK, CHUNK, KIB, MIB, Model
 from support import deadlines, libnbd
 from support.cells import Layout, Region
@@ -224,7 +224,6 @@ def upgrade(daemons):
     start_together(daemons)
 
 
-@pytest.mark.parametrize("release", RELEASES[2:], indirect=True)
 def test_rolling_upgrade_keeps_every_byte_under_large_overwrites(release, data_folder):
     cluster = Cluster(data_folder, release)
     one, two, three = MACHINES

@@ -3,14 +3,15 @@
 
 As a program, this applies changes with the client of the build whose interpreter runs it:
 python -m compat.workload MDS < CHANGES_AS_JSON
+So it must stay valid for Python 3.11.
 """
 
 import json
 import random
 import sys
 from collections.abc import Iterable
-from dataclasses import dataclass, field
-from typing import NamedTuple
+from dataclasses import dataclass, field, replace
+from typing import NamedTuple, Self
 
 from gateway import core
 
@@ -83,9 +84,9 @@ class Model:
     size: int
     pages: dict[int, bytes] = field(default_factory=dict)
 
-    def copy(self) -> Model:
+    def copy(self) -> Self:
         """The model of a snapshot or a clone."""
-        return Model(self.size, dict(self.pages))
+        return replace(self, pages=dict(self.pages))
 
     def apply(self, requests: Iterable[Change]) -> None:
         """Records requests that were acknowledged."""

@@ -8,7 +8,6 @@ from concurrent.futures import ThreadPoolExecutor, as_completed
 from importlib.metadata import version
 
 import pytest
-from compat.releases import BUILD_TIMEOUT_S, RELEASES, HistoryMissingError, build_release
 from support.process import free_address, tcp_accepts
 from support.stack import Stack, hanging
 from support.tools import copygate, run
@@ -19,7 +18,7 @@ from support.web import Http, Web
 from gateway.api import join
 from gateway.api.logins import Logins
 from gateway.api.volumes import Volumes
-from gateway.errors import ConfigError, UnsupportedError
+from gateway.errors import ConfigError
 from gateway.proto import security_pb2 as sec
 from gateway.rpc.endpoint import Endpoint
 from gateway.web.settings import Settings
@@ -186,23 +185,3 @@ def test_login_survives_a_failover(etcd, tmp_path):
         wait_until(lambda: api.get("/api/v1/volumes").ok, interval=0.2)
         assert api("GET /volumes")["total"] == 1
         assert Http(web.url).post("/login/password", json=PASSWORD).ok
-
-
-@pytest.mark.timeout(BUILD_TIMEOUT_S)
-def test_earlier_mds_refuses_logins_and_still_rolls_back(tmp_path):
-    stack = Stack(tmp_path)
-    try:
-        stack.mds.argv[0] = str(build_release(RELEASES[2]).copygate)
-    except HistoryMissingError as error:
-        pytest.skip(str(error))
-    with stack, Web(stack).session() as session:
-        stack.create_volume("v", "4M")
-        stack.copygate("web", "--listen", "127.0.0.1:0", status=11)
-        stack.copygate("web", "password", "set", stdin=PASSWORD["password"].encode(), status=11)
-        with pytest.raises(UnsupportedError):
-            session.acting_as("any", "copygate").status()
-        stack.copygate("snapshot", "create", "v@s")
-        stack.copygate("snapshot", "rollback", "v@s")
-        done = stack.copygate("backup", "run", "--target", tmp_path / "backups", "--volume", "v")
-        assert "warning" not in done.stderr
-        assert "condition" not in stack.copygate_json("volume", "list")[0]

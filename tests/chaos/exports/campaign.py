@@ -16,7 +16,6 @@ import time
 import traceback
 from pathlib import Path
 
-from compat.releases import build_release
 from support import forked
 from support.ceph import Ceph
 
@@ -150,15 +149,11 @@ def main():
     parser.add_argument("--jobs", type=int, default=6, help="seeds that run at the same time")
     parser.add_argument("--without", type=_kinds, default=(), help="kinds to omit, as outage,nbd")
     parser.add_argument("--replay", type=Path, nargs="+", help="run the steps in these files")
-    parser.add_argument("--release", help="test this released commit instead of the current build")
     parser.add_argument("--folder", type=Path, help="for all files")
     options = parser.parse_args()
     if reason := network.missing():
         print(reason, file=sys.stderr)
         return 2
-    if options.release and Path(sys.prefix).parent.name != options.release:
-        python = build_release(options.release).python
-        os.execv(python, [python, *sys.orig_argv[1:]])  # noqa: S606 - the release's interpreter
     os.environ.setdefault(forked.VARIABLE, "yes")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     folder = options.folder or Path(tempfile.mkdtemp(prefix="copygate-exports-"))

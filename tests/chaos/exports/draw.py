@@ -34,9 +34,9 @@ KINDS = {
 }  # fmt: skip
 """Their weights. A kind that is impossible in the current state is drawn again."""
 SHARED_PORTS = "shared-ports"
-"""Can be omitted like a kind, for a release whose targets each need their own port."""
+"""Can be omitted like a kind. Each target then has its own port."""
 ALL_GATEWAYS, FLOATING = "all-gateways", "floating"
-"""The closing phases. They can be omitted too, for a release without these options."""
+"""The closing phases. They can be omitted too."""
 _NAMES = ("a", "b", "c", "d", "e", UP_VOLUME)
 _KEPT_REFUSALS = 0.15
 
