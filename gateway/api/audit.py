@@ -6,9 +6,9 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
-from gateway.base.session import Session
 from gateway.errors import InvalidArgumentError
-from gateway.proto.web_pb2 import ListAuditEventsRequest
+lazy from gateway.base.session import Session
+lazy from gateway.proto.web_pb2 import ListAuditEventsRequest
 
 EVENTS_MAX = 1000
 

@@ -14,7 +14,6 @@ lazy from threading import Event
 from gateway import cancellation
 from gateway.api.backups import STREAMS, Backups
 from gateway.backup.operations.results import CreatedBackup
-from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
 from gateway.errors import (
     CopygateError,
     InvalidArgumentError,
@@ -22,18 +21,19 @@ from gateway.errors import (
     OperationCancelledError,
     UnavailableError,
 )
-from gateway.health.condition import BACKUP
-from gateway.rpc.curvebs import RECYCLE_BIN
 from gateway.units import format_size, parse_period
-from gateway.volumes import namespace
-from gateway.volumes.jobs import JobLog, backup_target
-from gateway.volumes.names import MARK, volume_path
-from gateway.volumes.namespace import walk
-from gateway.volumes.retention import parse_keep
 lazy from gateway.backup.operations.metrics import MetricsFile
+lazy from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
 lazy from gateway.base.session import Session
+lazy from gateway.health.condition import BACKUP
 lazy from gateway.records import Volume
+lazy from gateway.rpc.curvebs import RECYCLE_BIN
 lazy from gateway.transfer.replication import FOLDER
+lazy from gateway.volumes import namespace
+lazy from gateway.volumes.jobs import JobLog, backup_target
+lazy from gateway.volumes.names import MARK, volume_path
+lazy from gateway.volumes.namespace import walk
+lazy from gateway.volumes.retention import parse_keep
 
 MAX_AGE = "36h"
 _INTERVAL_S = 3600

@@ -12,15 +12,6 @@ lazy from threading import Event
 
 from gateway import cancellation
 from gateway.api.backup_restoring import STREAMS, STREAMS_MAX, Restoring, check_start
-from gateway.backup.operations.find import find, overdue, select
-from gateway.backup.operations.results import (
-    BackupInfo,
-    CreatedBackup,
-    Pruned,
-    Verification,
-    backup_info,
-)
-from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
 from gateway.client._capabilities import Capability
 from gateway.errors import (
     CopygateError,
@@ -28,16 +19,25 @@ from gateway.errors import (
     OperationCancelledError,
     UnavailableError,
 )
-from gateway.rpc.endpoint import parse_endpoint
 from gateway.units import format_size, parse_period, parse_size
-from gateway.volume_rules import Operation
-from gateway.volumes import namespace, permission
-from gateway.volumes.names import MARK, listed, volume_path
-from gateway.volumes.retention import parse_keep
 lazy from gateway.backup.operations.create import Job
+lazy from gateway.backup.operations.find import find, overdue, select
 lazy from gateway.backup.operations.prune import Policy, prune
+lazy from gateway.backup.operations.results import (
+    BackupInfo,
+    CreatedBackup,
+    Pruned,
+    Verification,
+    backup_info,
+)
 lazy from gateway.backup.operations.verify import verify
+lazy from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
 lazy from gateway.base.session import Session
+lazy from gateway.rpc.endpoint import parse_endpoint
+lazy from gateway.volume_rules import Operation
+lazy from gateway.volumes import namespace, permission
+lazy from gateway.volumes.names import MARK, listed, volume_path
+lazy from gateway.volumes.retention import parse_keep
 
 __all__ = ["DAY_S", "RATE_MIN", "STREAMS", "STREAMS_MAX", "Backups"]
 

@@ -12,16 +12,10 @@ from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 
-from google.protobuf.message import Message
+lazy from google.protobuf.message import Message
 
-from gateway.base import token as token_text
-from gateway.base.loop import wait
-from gateway.base.progress import Monitor, NoticeCallback
 from gateway.base.results import OMIT_IF_NONE
-from gateway.base.session import Session
-from gateway.client import join as join_client
 from gateway.client._capabilities import Capability
-from gateway.daemon import run_folder
 from gateway.errors import (
     AccessError,
     BusyError,
@@ -31,14 +25,20 @@ from gateway.errors import (
     ProtocolError,
     UnavailableError,
 )
-from gateway.proto import security_pb2 as sec
-from gateway.rpc import resolve
-from gateway.rpc.endpoint import Endpoint, parse_endpoint
-from gateway.security import certificates, directory, identity
-from gateway.security.identity import Identity
-from gateway.volumes.names import listed
 lazy from gateway.base import renewal
+lazy from gateway.base import token as token_text
+lazy from gateway.base.loop import wait
+lazy from gateway.base.progress import Monitor, NoticeCallback
+lazy from gateway.base.session import Session
+lazy from gateway.client import join as join_client
 lazy from gateway.client.security import SecurityClient
+lazy from gateway.daemon import run_folder
+lazy from gateway.proto import security_pb2 as sec
+lazy from gateway.rpc import resolve
+lazy from gateway.rpc.endpoint import Endpoint, parse_endpoint
+lazy from gateway.security import certificates, directory, identity
+lazy from gateway.security.identity import Identity
+lazy from gateway.volumes.names import listed
 
 TOKEN_LIFETIME_S = 3600
 _UINT32_MAX = (1 << 32) - 1

@@ -6,13 +6,13 @@ import secrets
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 
-from gateway.api.join import as_uint32
 from gateway.api.users import ScopeEntry
 from gateway.base.results import OMIT_IF_NONE
-from gateway.base.session import Session
 from gateway.errors import InvalidArgumentError
-from gateway.proto import web_pb2 as web
 from gateway.security import identity, scope
+lazy from gateway.api.join import as_uint32
+lazy from gateway.base.session import Session
+lazy from gateway.proto import web_pb2 as web
 
 LINK_S = 600
 PREFIX = "cgw_"

@@ -5,12 +5,12 @@ import threading
 from dataclasses import dataclass
 
 from gateway import cancellation
+from gateway.api.join import Token
+from gateway.api.users import UserInfo, Users
 from gateway.base.progress import Monitor, NoticeCallback
 from gateway.base.session import Session
 from gateway.errors import CopygateError
-lazy from gateway.api.join import Token
 lazy from gateway.api.security import Security
-lazy from gateway.api.users import UserInfo, Users
 
 POLL_S = 0.5
 SHOWN = 8

@@ -7,16 +7,16 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from pathlib import Path
 
-from google.protobuf.message import Message
+lazy from google.protobuf.message import Message
 
-from gateway.api import join
 from gateway.api.join import TOKEN_LIFETIME_S, LocalIdentity, Token, TokenDraft
 from gateway.base.results import OMIT_IF_NONE
-from gateway.base.session import Session
 from gateway.errors import ExistsError, InvalidArgumentError
-from gateway.proto import security_pb2 as sec
 from gateway.security import directory, identity
-from gateway.volumes.names import volume_path
+lazy from gateway.api import join
+lazy from gateway.base.session import Session
+lazy from gateway.proto import security_pb2 as sec
+lazy from gateway.volumes.names import volume_path
 
 
 @dataclass(frozen=True, slots=True)

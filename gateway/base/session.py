@@ -26,6 +26,9 @@ lazy from gateway.proto.calls import Call
 lazy from gateway.proto.cluster_pb2 import ClusterStatusResponse
 lazy from gateway.proto.web_pb2 import AuthorizeIoRequest
 
+# A dataclass evaluates its annotations, which would import gRPC. It does not evaluate an alias.
+type _Connection = MdsClient
+
 
 @dataclass
 class Session:
@@ -43,7 +46,7 @@ class Session:
     """From which level the IO core logs to standard error. None: it does not log."""
     login: str | None = field(default=None, kw_only=True, repr=False)
     """See `acting_as`."""
-    _client: MdsClient | None = field(default=None, init=False, repr=False, compare=False)
+    _client: _Connection | None = field(default=None, init=False, repr=False, compare=False)
     _capabilities: Capability | None = field(default=None, init=False, repr=False, compare=False)
     _loop: asyncio.AbstractEventLoop | None = field(default=None, init=False, repr=False)
     _renewer: Renewer | None = field(default=None, init=False, repr=False, compare=False)

@@ -53,9 +53,9 @@ from gateway.errors import (
 from gateway.health.space import describe_space
 from gateway.proto import cluster_pb2
 from gateway.rpc.endpoint import UNIX_PORT, parse_endpoint
+from gateway.security import identity as security
 lazy from gateway.chunkserver import engine
 lazy from gateway.chunkserver.engine_api import BadBlock, Copyset, Engine, Stats
-lazy from gateway.security import identity as security
 
 log = logging.getLogger("gateway.chunkserver")
 

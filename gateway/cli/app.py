@@ -25,11 +25,11 @@ lazy from rich.text import Text
 from gateway.base.results import to_json
 from gateway.base.session import Session
 from gateway.cli import unused_options
-from gateway.config.client import inherited_grpc
 from gateway.errors import CopygateError, InvalidArgumentError
-from gateway.security.identity import VARIABLE as IDENTITY_VARIABLE
 from gateway.units import parse_period, parse_size
 lazy from gateway.cli.completion import names
+lazy from gateway.config.client import inherited_grpc
+lazy from gateway.security.identity import VARIABLE as IDENTITY_VARIABLE
 
 BAD = ("offline", "unstable", "retired", "no majority", "no leader")
 """What the cells begin with that somebody has to see to."""

@@ -6,13 +6,13 @@ from pathlib import Path
 
 import click
 
-from gateway.attach import manager
-from gateway.attach.device import Way
-from gateway.attach.foreground import run
 from gateway.attach.request import WAYS, Request
 from gateway.cli.app import VOLUME, App, TimeoutType, pass_app, table
-from gateway.nbd.tls import Tls
 from gateway.units import format_size
+lazy from gateway.attach import manager
+lazy from gateway.attach.device import Way
+lazy from gateway.attach.foreground import run
+lazy from gateway.nbd.tls import Tls
 
 
 @click.command("attach")

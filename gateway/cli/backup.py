@@ -7,14 +7,14 @@ lazy from collections.abc import Sequence
 import click
 
 from gateway.api.backups import DAY_S, Backups
-from gateway.backup.operations.results import BackupInfo, Pruned
-from gateway.backup.streams import end_at_once, yield_processor
 from gateway.cli import backup_restore, backup_schedule
 from gateway.cli.app import PERIOD, SIZE, VOLUME, App, pass_app, table
 from gateway.cli.backup_options import on_target, streams_option
 from gateway.cli.progress import progress_bar
 from gateway.errors import StorageError
 from gateway.units import format_size
+lazy from gateway.backup.operations.results import BackupInfo, Pruned
+lazy from gateway.backup.streams import end_at_once, yield_processor
 
 _cluster = click.option("--cluster", metavar="ID", help="Only the backups from this cluster.")
 

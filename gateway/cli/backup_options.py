@@ -10,7 +10,7 @@ import click
 
 from gateway.api.backups import STREAMS, STREAMS_MAX, Backups
 from gateway.cli.app import App
-from gateway.config.environment import check_backup_variables
+lazy from gateway.config.environment import check_backup_variables
 
 
 def on_target(function: Callable[..., Any]) -> Callable[..., Any]:

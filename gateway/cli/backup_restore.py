@@ -7,8 +7,6 @@ from typing import Any
 
 import click
 
-from gateway.api.backups import Backups
-from gateway.backup.operations.results import ExportedBackup, Restored, ServedBackup
 from gateway.cli.app import SIZE, VOLUME, App, pass_app
 from gateway.cli.backup_options import on_target, streams_option
 from gateway.cli.image import (
@@ -22,6 +20,8 @@ from gateway.cli.progress import progress_bar
 from gateway.errors import InvalidArgumentError
 from gateway.images.formats import WRITABLE
 from gateway.units import format_size
+lazy from gateway.api.backups import Backups
+lazy from gateway.backup.operations.results import ExportedBackup, Restored, ServedBackup
 
 _name = click.argument("name", metavar="BACKUP|VOLUME")
 

@@ -6,10 +6,10 @@ from typing import Any
 import click
 
 from gateway.api.backup_schedule import MAX_AGE, BackupJob, run_backups
-from gateway.backup.streams import end_at_once, yield_processor
 from gateway.cli.app import PERIOD, SIZE, VOLUME, App, pass_app
 from gateway.cli.backup_options import check_variables, streams_option
 from gateway.cli.progress import progress_bar
+lazy from gateway.backup.streams import end_at_once, yield_processor
 
 
 @click.command()

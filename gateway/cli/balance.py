@@ -3,9 +3,6 @@
 
 import click
 
-from gateway.api import problems
-from gateway.api.balance import Balance, configure
-from gateway.api.copysets import Copysets
 from gateway.base.results import to_json
 from gateway.cli.app import SIZE, App, pairs, pass_app, table
 from gateway.cli.audit import audit
@@ -13,6 +10,9 @@ from gateway.cli.machine_changes import replace_secrets
 from gateway.cli.security import init, renew_authority, secure, token
 from gateway.cli.status import FAILING, status
 from gateway.units import format_period, format_size
+lazy from gateway.api import problems
+lazy from gateway.api.balance import Balance, configure
+lazy from gateway.api.copysets import Copysets
 
 
 @click.group("cluster")

@@ -6,12 +6,12 @@ from typing import Any
 
 import click
 
-from gateway import cancellation
 from gateway.cli.app import SIZE, VOLUME, App, pairs, pass_app
 from gateway.units import format_rate, format_size
-from gateway.volumes.names import volume_path
-from gateway.volumes.writing import open_for_writing
+lazy from gateway import cancellation
 lazy from gateway.cli import load
+lazy from gateway.volumes.names import volume_path
+lazy from gateway.volumes.writing import open_for_writing
 
 WRITES = ("write", "randwrite", "randrw")
 

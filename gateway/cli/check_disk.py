@@ -6,7 +6,7 @@ from pathlib import Path
 import click
 
 from gateway.cli.app import App, pass_app
-from gateway.daemon import data_disk
+lazy from gateway.daemon import data_disk
 
 
 @click.command("check-disk")

@@ -5,12 +5,12 @@ import contextlib
 
 import click
 
-from gateway.api.clones import Clones
-from gateway.backup.streams import end_at_once
 from gateway.cli.app import SIZE, SNAPSHOT, VOLUME, App, pass_app
 from gateway.cli.progress import progress_bar
 from gateway.units import format_size
-from gateway.volumes.names import volume_path
+lazy from gateway.api.clones import Clones
+lazy from gateway.backup.streams import end_at_once
+lazy from gateway.volumes.names import volume_path
 
 _rate = click.option("--rate", type=SIZE, metavar="SIZE", help="Maximum bytes to copy per second.")
 

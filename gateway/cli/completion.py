@@ -8,11 +8,11 @@ from collections.abc import Iterator
 import click
 from click.shell_completion import get_completion_class
 
-from gateway.base.session import Session
-from gateway.config.client import Settings, complete
 from gateway.errors import CopygateError
-from gateway.volumes.names import matching_names
+lazy from gateway.base.session import Session
+lazy from gateway.config.client import Settings, complete
 lazy from gateway.library.filesystems import FileSystems
+lazy from gateway.volumes.names import matching_names
 
 PATIENCE_S = 1.0
 

@@ -5,9 +5,9 @@ from collections.abc import Iterator
 
 import click
 
-from gateway.api.volumes import Volumes
 from gateway.cli.app import VOLUME, App, pass_app
-from gateway.health.condition import Condition
+lazy from gateway.api.volumes import Volumes
+lazy from gateway.health.condition import Condition
 
 
 def condition_rows(condition: Condition) -> Iterator[tuple[str, object]]:

@@ -5,10 +5,10 @@ from collections.abc import Sequence
 
 import click
 
-from gateway.api import copysets as api
-from gateway.api.copysets import Copysets
 from gateway.cli.app import App, pairs, pass_app, table
 from gateway.errors import InvalidArgumentError
+lazy from gateway.api import copysets as api
+lazy from gateway.api.copysets import Copysets
 
 Copyset = tuple[int, int]
 

@@ -8,14 +8,14 @@ import click
 
 from gateway.cli.app import App, pass_app
 from gateway.cli.csi_attachments import attachment
-from gateway.daemon.lifecycle import run_daemon
 from gateway.errors import InvalidArgumentError
-from gateway.nbd.nbdkit import parse_nbd
-from gateway.rpc.endpoint import Endpoint, parse_endpoint
 lazy from gateway.attach.device import Way
 lazy from gateway.csi import driver
 lazy from gateway.csi.driver import Role
 lazy from gateway.csi.shared_mounts import serve
+lazy from gateway.daemon.lifecycle import run_daemon
+lazy from gateway.nbd.nbdkit import parse_nbd
+lazy from gateway.rpc.endpoint import Endpoint, parse_endpoint
 
 READY_FILE = click.option(
     "--ready-file", type=click.Path(path_type=Path, dir_okay=False),

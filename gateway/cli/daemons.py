@@ -8,13 +8,13 @@ from typing import Any
 
 import click
 
-from gateway.chunkserver import access, addresses
 from gateway.cli.app import PERIOD, SIZE, App, pass_app, setup_log
-from gateway.daemon.folder import make_folder
-from gateway.daemon.lifecycle import Stopper, run_daemon, stop_with_parent
-from gateway.rpc.endpoint import Endpoint, parse_endpoint, parse_listen
-from gateway.standalone.single_chunkserver import start
+lazy from gateway.chunkserver import access, addresses
 lazy from gateway.chunkserver.host import SCRUB_PERIOD_S, SCRUB_RATE, Settings
+lazy from gateway.daemon.folder import make_folder
+lazy from gateway.daemon.lifecycle import Stopper, run_daemon, stop_with_parent
+lazy from gateway.rpc.endpoint import Endpoint, parse_endpoint, parse_listen
+lazy from gateway.standalone.single_chunkserver import start
 
 REMOTE_HELP = (
     "Allow addresses other than loopback without an identity. This removes the only protection: "

@@ -7,9 +7,9 @@ import click
 
 from gateway.cli import disk_changes
 from gateway.cli.app import App, pass_app, table
-from gateway.health import health, scrub
-from gateway.health.status import Chunkserver
 from gateway.units import format_size
+lazy from gateway.health import health, scrub
+lazy from gateway.health.status import Chunkserver
 
 
 def _state(disk: Chunkserver) -> str:

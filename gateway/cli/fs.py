@@ -17,13 +17,13 @@ from gateway.cli.fs_options import (
 )
 from gateway.cli.progress import progress_bar
 from gateway.errors import StorageError, UnavailableError
-from gateway.health import filesystems
 from gateway.units import format_period, format_size
-from gateway.volumes.attributes import FS_DEFAULT
 lazy from gateway.fs.check import Checked
 lazy from gateway.fs.manage import Place
 lazy from gateway.fs.report import UNAVAILABLE, FileSystemInfo
+lazy from gateway.health import filesystems
 lazy from gateway.library.filesystems import FileSystems
+lazy from gateway.volumes.attributes import FS_DEFAULT
 
 _capacity = click.option(
     "--capacity", type=OrNone(SIZE), metavar="SIZE|none",

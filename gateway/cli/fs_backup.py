@@ -7,7 +7,6 @@ from typing import Any
 
 import click
 
-from gateway.base.progress import Monitor
 from gateway.cli.app import FILE_SYSTEM, App, pass_app, table
 from gateway.cli.fs_options import (
     Command,
@@ -18,9 +17,10 @@ from gateway.cli.fs_options import (
     service_option,
 )
 from gateway.cli.progress import progress_bar
-from gateway.config.environment import FS_KEY_VARIABLES, check_backup_variables
 from gateway.errors import StorageError
 from gateway.units import format_size
+lazy from gateway.base.progress import Monitor
+lazy from gateway.config.environment import FS_KEY_VARIABLES, check_backup_variables
 lazy from gateway.fs.backup import Backup, Backups
 lazy from gateway.fs.manage import Place
 lazy from gateway.fs.salvage import Damage

@@ -14,8 +14,8 @@ import click
 from gateway.cli.app import FILE_SYSTEM, SIZE, App, pass_app, setup_log
 from gateway.cli.daemons import METRICS, metrics_endpoint
 from gateway.cli.fs_options import OrNone, printable
-from gateway.daemon.lifecycle import run_daemon
 from gateway.errors import BusyError
+lazy from gateway.daemon.lifecycle import run_daemon
 lazy from gateway.fs import mountpoints, registry
 lazy from gateway.fs.client import binding, process
 lazy from gateway.fs.data.threads import call_briefly

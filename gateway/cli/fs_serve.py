@@ -9,9 +9,9 @@ import click
 from gateway.cli import etcd_options
 from gateway.cli.app import PERIOD, SIZE, App, pass_app, setup_log
 from gateway.cli.daemons import GROUP, METRICS, REMOTE_HELP, metrics_endpoint
-from gateway.daemon.folder import make_folder
-from gateway.daemon.lifecycle import Stopper, run_daemon, stop_with_parent
 from gateway.volumes.attributes import FS_DEFAULT
+lazy from gateway.daemon.folder import make_folder
+lazy from gateway.daemon.lifecycle import Stopper, run_daemon, stop_with_parent
 lazy from gateway.fs import metadata, registry
 lazy from gateway.fs.service import addresses, server
 

@@ -6,12 +6,12 @@ lazy from collections.abc import Sequence
 
 import click
 
-from gateway.base.progress import Monitor
 from gateway.cli.app import FILE_SYSTEM, PERIOD, App, pass_app
 from gateway.cli.fs_options import counted, printable
 from gateway.cli.progress import progress_bar
 from gateway.errors import ExistsError, NotFoundError
 from gateway.units import format_size
+lazy from gateway.base.progress import Monitor
 lazy from gateway.fs import trash as deleted
 lazy from gateway.fs.trash import Trashed
 

@@ -14,15 +14,15 @@ from gateway.cli import iscsi_list
 from gateway.cli.app import SIZE, VOLUME, App, pass_app, setup_log, table, timeout_option
 from gateway.cli.daemons import METRICS, metrics_endpoint
 from gateway.cli.iscsi_connect import connect_script
-from gateway.daemon.folder import exclusive, make_folder
-from gateway.daemon.lifecycle import Stopper, run_daemon
-from gateway.iscsi.host import access_of, keep_name, name_file, running
 from gateway.units import format_size
 lazy from gateway.api.export_confirmation import Unconfirmed
 lazy from gateway.api.exports import Exported, Exports
 lazy from gateway.cli.iscsi_change import account
+lazy from gateway.daemon.folder import exclusive, make_folder
+lazy from gateway.daemon.lifecycle import Stopper, run_daemon
 lazy from gateway.daemon.metrics import Page, serving
 lazy from gateway.iscsi import control
+lazy from gateway.iscsi.host import access_of, keep_name, name_file, running
 lazy from gateway.iscsi.launch import find_module, find_tgtd
 lazy from gateway.iscsi.rules import check_chap_choice
 lazy from gateway.iscsi.vrrp import files

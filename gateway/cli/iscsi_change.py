@@ -8,10 +8,10 @@ import stat
 import sys
 from pathlib import Path
 
-from gateway import textfile
 from gateway.errors import InvalidArgumentError
-from gateway.iscsi import rules
-from gateway.iscsi.plan import Account
+lazy from gateway import textfile
+lazy from gateway.iscsi import rules
+lazy from gateway.iscsi.plan import Account
 
 log = logging.getLogger("gateway.iscsi")
 

@@ -5,15 +5,15 @@ from collections.abc import Sequence
 
 import click
 
-from gateway.api.export_connections import ExportConnections, RefusedLogin
-from gateway.api.export_state import (
+from gateway.cli.app import table
+from gateway.units import format_size
+lazy from gateway.api.export_connections import ExportConnections, RefusedLogin
+lazy from gateway.api.export_state import (
     Export,
     ExportedLun,
     ExportGateway,
     ExportList,
 )
-from gateway.cli.app import table
-from gateway.units import format_size
 
 
 def _who(export: Export) -> str:

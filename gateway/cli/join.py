@@ -7,11 +7,11 @@ from pathlib import Path
 
 import click
 
-from gateway.api.join import LocalIdentity, Token
-from gateway.api.security import Security
 from gateway.cli.app import App, pass_app
 from gateway.errors import InvalidArgumentError
 from gateway.textfile import read_text
+lazy from gateway.api.join import LocalIdentity, Token
+lazy from gateway.api.security import Security
 
 name_option = click.option(
     "--name", metavar="NAME", help="User name for this machine (default: its host name)."

@@ -6,10 +6,10 @@ from typing import Any
 
 import click
 
-from gateway.api.limits import Limit, Limits
 from gateway.cli.app import VOLUME, App, pass_app, table
-from gateway.limits import BURST_SECONDS_DEFAULT, KINDS, format_limit, title
-from gateway.volumes.names import volume_path
+lazy from gateway.api.limits import Limit, Limits
+lazy from gateway.limits import BURST_SECONDS_DEFAULT, KINDS, format_limit, title
+lazy from gateway.volumes.names import volume_path
 
 
 def _limit_options[F: Callable[..., None]](command: F) -> F:

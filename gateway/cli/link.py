@@ -3,10 +3,10 @@
 
 import click
 
-from gateway.api.volumes import Volumes
 from gateway.cli.app import VOLUME, App, pass_app
 from gateway.units import format_size
-from gateway.volumes.names import volume_path
+lazy from gateway.api.volumes import Volumes
+lazy from gateway.volumes.names import volume_path
 
 
 @click.command()

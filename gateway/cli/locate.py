@@ -3,8 +3,8 @@
 
 import click
 
-from gateway.api.volumes import Volumes
 from gateway.cli.app import SIZE, VOLUME, App, pairs, pass_app
+lazy from gateway.api.volumes import Volumes
 
 
 @click.command()

@@ -5,14 +5,12 @@ from collections.abc import Iterable, Sequence
 
 import click
 
-from gateway.api import machines
 from gateway.cli import machine_changes
 from gateway.cli.app import App, pairs, pass_app, table
-from gateway.health.machines import Machine, Service
-from gateway.health.status import Chunkserver, Device
 from gateway.units import format_size
-
-_UNKNOWN = (Device("", None, None, "unknown", None, None),)
+lazy from gateway.api import machines
+lazy from gateway.health.machines import Machine, Service
+lazy from gateway.health.status import Chunkserver, Device
 
 
 @click.group()
@@ -122,7 +120,7 @@ def _show_disks(disks: Iterable[Chunkserver]) -> None:
             d.verdict,
         )
         for one in disks
-        for d in one.devices or _UNKNOWN
+        for d in one.devices or [Device("", None, None, "unknown", None, None)]
     ]
     if rows:
         click.echo()

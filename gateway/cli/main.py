@@ -14,7 +14,6 @@ lazy from importlib.metadata import version
 
 import click
 
-from gateway import config
 from gateway.cli.app import App, fail, setup_log, shared_options
 from gateway.errors import (
     BusyError,
@@ -22,6 +21,7 @@ from gateway.errors import (
     InvalidArgumentError,
     NoSpaceError,
 )
+lazy from gateway import config
 lazy from gateway.cli import mount_helper
 
 EPILOG = """Run 'copygate COMMAND --help' for the options of a command.

@@ -7,8 +7,8 @@ from pathlib import Path
 import click
 
 from gateway.cli.app import App, pass_app, table
-from gateway.daemon.child import package_folder
 from gateway.errors import NotFoundError
+lazy from gateway.daemon.child import package_folder
 
 DEBIAN_DIRECTORY = Path("/usr/share/doc/copygate")
 

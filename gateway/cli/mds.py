@@ -8,21 +8,20 @@ lazy from collections.abc import Sequence
 
 import click
 
-from gateway.api import recovery
 from gateway.cli import etcd_options
 from gateway.cli.app import PERIOD, App, pass_app, setup_log
 from gateway.cli.daemons import GROUP, METRICS, REACHED, REMOTE_HELP, REPLICAS, metrics_endpoint
-from gateway.daemon.folder import make_folder
-from gateway.daemon.lifecycle import Stopper, run_daemon
 from gateway.errors import CopygateError
-from gateway.mds.store import directory
-from gateway.rpc.endpoint import parse_listen
-lazy from gateway.api import restored_access
+lazy from gateway.api import recovery, restored_access
 lazy from gateway.api.join import Token
 lazy from gateway.api.users import UserInfo
+lazy from gateway.daemon.folder import make_folder
+lazy from gateway.daemon.lifecycle import Stopper, run_daemon
 lazy from gateway.fs import metadata
 lazy from gateway.mds.config import MdsConfig, expects_identity
 lazy from gateway.mds.server import Ready, running
+lazy from gateway.mds.store import directory
+lazy from gateway.rpc.endpoint import parse_listen
 lazy from gateway.rpc.etcd import EtcdConfig
 
 REPLICAS_HELP = (

@@ -3,12 +3,12 @@
 
 import click
 
-from gateway.api.volumes import Volumes
 from gateway.cli.app import SIZE, VOLUME, App, pass_app
 from gateway.cli.progress import progress_bar
 from gateway.cli.rollback import printed_notes
-from gateway.transfer.move_result import MoveResult
 from gateway.units import format_size
+lazy from gateway.api.volumes import Volumes
+lazy from gateway.transfer.move_result import MoveResult
 
 
 @click.command()

@@ -10,16 +10,15 @@ from gateway.cli.app import VOLUME, App, pass_app, timeout_option
 from gateway.cli.daemons import METRICS, metrics_endpoint
 from gateway.cli.nbd_tls import tls_options
 from gateway.cli.nbdkit import plugin_options
-from gateway.daemon.lifecycle import run_daemon, take_notify_socket, tell_ready
-from gateway.daemon.run_folder import for_user_and_group, user_socket
 from gateway.errors import InvalidArgumentError
-from gateway.nbd import nbdkit
-from gateway.nbd.nbdkit import Export, exec_nbdkit, nbd_uri, parse_nbd
-from gateway.nbd.tls import Tls
-from gateway.rpc.endpoint import Endpoint
-from gateway.security import identity as identities
-lazy from gateway.nbd import host
+lazy from gateway.daemon.lifecycle import run_daemon, take_notify_socket, tell_ready
+lazy from gateway.daemon.run_folder import for_user_and_group, user_socket
+lazy from gateway.nbd import host, nbdkit
+lazy from gateway.nbd.nbdkit import Export, exec_nbdkit, nbd_uri, parse_nbd
+lazy from gateway.nbd.tls import Tls
 lazy from gateway.nbd.upgrade import has_predecessor, hold_requests, request_upgrade
+lazy from gateway.rpc.endpoint import Endpoint
+lazy from gateway.security import identity as identities
 
 
 @click.group()

@@ -1,14 +1,14 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The entry point of the TLS relay, which only an NBD server starts."""
 
-import asyncio
 import signal
 import sys
+lazy import asyncio
 
 from gateway.cli.app import fail, setup_log
 from gateway.errors import CopygateError
-from gateway.nbd.relay import Relay
-from gateway.nbd.relay_settings import Settings
+lazy from gateway.nbd.relay import Relay
+lazy from gateway.nbd.relay_settings import Settings
 
 
 def main() -> None:

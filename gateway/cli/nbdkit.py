@@ -6,7 +6,7 @@ from typing import Any
 
 import click
 
-from gateway.nbd.nbdkit import DEFAULT_THREADS, PLUGINS
+lazy from gateway.nbd.nbdkit import DEFAULT_THREADS, PLUGINS
 
 
 def plugin_options[Function: Callable[..., Any]](function: Function) -> Function:

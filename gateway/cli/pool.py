@@ -8,15 +8,15 @@ from functools import partial
 
 import click
 
-from gateway.api.pools import Pools, ReplicaChange
-from gateway.base.progress import Progress, ProgressCallback
 from gateway.cli.app import App, pass_app, table
 from gateway.cli.limit import pool_limit
 from gateway.cli.progress import progress_bar
-from gateway.health import health
-from gateway.health.status import Pool
 from gateway.redundancy import REPLICAS_MAX
 from gateway.units import format_size
+lazy from gateway.api.pools import Pools, ReplicaChange
+lazy from gateway.base.progress import Progress, ProgressCallback
+lazy from gateway.health import health
+lazy from gateway.health.status import Pool
 
 LINE_INTERVAL_S = 5.0
 

@@ -9,8 +9,8 @@ from collections.abc import Iterator
 
 lazy from rich import progress as rich
 
-from gateway.base.progress import Progress, ProgressCallback
 from gateway.cli.app import App, console
+lazy from gateway.base.progress import Progress, ProgressCallback
 
 QUERY_DELAY_S = 1.0
 

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import click
 
-from gateway.api import rejoin as api
 from gateway.cli.app import App, pass_app
+lazy from gateway.api import rejoin as api
 
 
 @click.command("rejoin")

@@ -6,13 +6,13 @@ import time
 
 import click
 
-from gateway.api.replication import Replicated, Replication, destination, keep_rules
-from gateway.backup.streams import end_at_once, yield_processor
 from gateway.cli.app import PERIOD, SIZE, VOLUME, App, pass_app, table
 from gateway.cli.progress import progress_bar
 from gateway.errors import CopygateError
 from gateway.units import format_period, format_size, parse_period
-from gateway.volumes.names import volume_path
+lazy from gateway.api.replication import Replicated, Replication, destination, keep_rules
+lazy from gateway.backup.streams import end_at_once, yield_processor
+lazy from gateway.volumes.names import volume_path
 
 log = logging.getLogger(__name__)
 

@@ -11,10 +11,11 @@ import click
 from click.core import ParameterSource
 
 from gateway.cli.app import App, pass_app
-from gateway.proto.conditions_pb2 import UnitResult
-from gateway.report import document, mailing, smtp, wording
-from gateway.report.gather import daily_report
-from gateway.security.identity import PEM_FILE
+from gateway.report import smtp
+lazy from gateway.proto.conditions_pb2 import UnitResult
+lazy from gateway.report import document, mailing, wording
+lazy from gateway.report.gather import daily_report
+lazy from gateway.security.identity import PEM_FILE
 
 
 @click.group(invoke_without_command=True)

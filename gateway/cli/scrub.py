@@ -8,8 +8,8 @@ import click
 from gateway.base.results import to_json
 from gateway.cli.app import App, pass_app, table
 from gateway.cli.status import FAILING, show_bad_blocks
-from gateway.health import scrub as api
 from gateway.units import format_size
+lazy from gateway.health import scrub as api
 
 
 @click.command()

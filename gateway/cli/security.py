@@ -5,11 +5,11 @@ from pathlib import Path
 
 import click
 
-from gateway.api.join import TOKEN_LIFETIME_S
-from gateway.api.security import MACHINE_ROLES, Initialised, PlainAccess, Security
 from gateway.cli.app import PERIOD, App, pass_app, table
 from gateway.cli.join import host_option, name_option, notice, show_identity, show_time, show_token
 from gateway.security.identity import ANY, ROLES
+lazy from gateway.api.join import TOKEN_LIFETIME_S
+lazy from gateway.api.security import MACHINE_ROLES, Initialised, PlainAccess, Security
 
 
 @click.command("init")

@@ -5,14 +5,14 @@ from functools import partial
 
 import click
 
-from gateway.api.snapshots import SnapshotInfo, Snapshots, SnapshotUsage
 from gateway.cli.app import PERIOD, SNAPSHOT, VOLUME, App, pass_app, table
 from gateway.cli.progress import progress_bar, query_bar
 from gateway.cli.rollback import printed_notes
 from gateway.units import format_size
-from gateway.volumes import deletions
-from gateway.volumes.names import volume_path
-from gateway.volumes.retention import format_interval, format_rule
+lazy from gateway.api.snapshots import SnapshotInfo, Snapshots, SnapshotUsage
+lazy from gateway.volumes import deletions
+lazy from gateway.volumes.names import volume_path
+lazy from gateway.volumes.retention import format_interval, format_rule
 
 _if_uuid = click.option(
     "--if-uuid", metavar="UUID",

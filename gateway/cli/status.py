@@ -12,18 +12,18 @@ from gateway.cli import disk, machine
 from gateway.cli.app import App, pairs, pass_app, table
 from gateway.cli.pool import show_pools
 from gateway.errors import CopygateError
-from gateway.health import advice, daemons, health, machines, outages
-from gateway.health.filesystems import WriteQueue
-from gateway.health.pairs import shown, summary
-from gateway.health.scrub import BadBlock, Scrub
-from gateway.health.status import Daemon, FileService, Status
-from gateway.health.switch_off import Survey
-from gateway.proto.export_pb2 import GatewayReport
 from gateway.units import format_period, format_size
-from gateway.volumes.attributes import FS_DEFAULT
+lazy from gateway.health import advice, daemons, health, machines, outages
+lazy from gateway.health.filesystems import WriteQueue
+lazy from gateway.health.pairs import shown, summary
+lazy from gateway.health.scrub import BadBlock, Scrub
+lazy from gateway.health.status import Daemon, FileService, Status
+lazy from gateway.health.switch_off import Survey
+lazy from gateway.proto.export_pb2 import GatewayReport
 lazy from gateway.setup import state
 lazy from gateway.setup import summary as setup_summary
 lazy from gateway.setup.state import Local
+lazy from gateway.volumes.attributes import FS_DEFAULT
 
 FAILING = 1
 DAMAGED_SHOWN = 10

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import click
 
-from gateway.api import system_files as api
 from gateway.cli.app import App, pass_app, table
+lazy from gateway.api import system_files as api
 
 
 @click.command("system-files")

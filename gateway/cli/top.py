@@ -8,11 +8,11 @@ from collections.abc import Sequence
 
 import click
 
-from gateway import cancellation
 from gateway.cli.app import App, pass_app, table
 from gateway.errors import UnavailableError
-from gateway.health.activity import VolumeLoad, format_latency, volume_load
 from gateway.units import format_size
+lazy from gateway import cancellation
+lazy from gateway.health.activity import VolumeLoad, format_latency, volume_load
 
 REFRESH_S = 2
 _KEYS = {"iops": "iops", "bandwidth": "bandwidth", "latency": "latency_us", "volume": "volume"}

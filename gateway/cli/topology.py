@@ -7,8 +7,8 @@ from pathlib import Path
 
 import click
 
-from gateway.api import topology as api
 from gateway.cli.app import App, pass_app
+lazy from gateway.api import topology as api
 
 DIFFERENT = 1
 

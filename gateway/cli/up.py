@@ -24,11 +24,11 @@ from gateway.cli.daemons import (
 from gateway.cli.nbd_tls import tls_options
 from gateway.cli.nbdkit import plugin_options
 from gateway.cli.up_ready import tell
-from gateway.daemon.lifecycle import Stopper, run_daemon
-from gateway.nbd.nbdkit import parse_nbd
-from gateway.nbd.tls import Tls
-from gateway.standalone.plan import Plan, claim, default_folder, parse_volume
-from gateway.standalone.servers import start
+lazy from gateway.daemon.lifecycle import Stopper, run_daemon
+lazy from gateway.nbd.nbdkit import parse_nbd
+lazy from gateway.nbd.tls import Tls
+lazy from gateway.standalone.plan import Plan, claim, default_folder, parse_volume
+lazy from gateway.standalone.servers import start
 
 log = logging.getLogger("gateway.up")
 

@@ -5,11 +5,11 @@ from pathlib import Path
 
 import click
 
-from gateway.api.users import Enrolment, UserInfo, Users
 from gateway.cli.app import PERIOD, App, pairs, pass_app, setup_log, table
 from gateway.cli.join import notice, show_identity, show_time, show_token
 from gateway.errors import InvalidArgumentError
 from gateway.security.identity import ROLES, find
+lazy from gateway.api.users import Enrolment, UserInfo, Users
 lazy from gateway.base.renewal import keep_renewed
 lazy from gateway.daemon import background, lifecycle
 

@@ -6,8 +6,6 @@ from typing import Any
 
 import click
 
-from gateway import held
-from gateway.api.volumes import DirectoryInfo, VolumeInfo, Volumes
 from gateway.base.results import to_json
 from gateway.cli.app import SIZE, VOLUME, App, pairs, pass_app, table
 from gateway.cli.condition import condition_rows, forget_jobs
@@ -18,11 +16,13 @@ from gateway.cli.move import move
 from gateway.cli.progress import query_bar
 from gateway.client._capabilities import Capability
 from gateway.errors import AccessError
-from gateway.rpc.curvebs import RECYCLE_BIN
 from gateway.units import format_size
-from gateway.volumes import deletions, namespace
-from gateway.volumes.names import volume_path
+lazy from gateway import held
+lazy from gateway.api.volumes import DirectoryInfo, VolumeInfo, Volumes
 lazy from gateway.records import Volume
+lazy from gateway.rpc.curvebs import RECYCLE_BIN
+lazy from gateway.volumes import deletions, namespace
+lazy from gateway.volumes.names import volume_path
 
 SHOWN_MAX = 1000
 """Rows for people, if nothing else is said."""

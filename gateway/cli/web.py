@@ -8,17 +8,17 @@ from typing import Any
 
 import click
 
-from gateway.api.backup_schedule import MAX_AGE, BackupJob
-from gateway.api.backups import Backups
 from gateway.api.logins import LINK_S, Logins
 from gateway.base.results import to_json
 from gateway.cli.app import PERIOD, App, pass_app, setup_log, table
-from gateway.daemon.lifecycle import Stopper, run_daemon, stop_with_parent
 from gateway.errors import ConfigError, UnavailableError
-from gateway.rpc.endpoint import parse_endpoint
 from gateway.textfile import read_secret
 from gateway.units import format_period, parse_period
 from gateway.web.settings import LISTEN, READY, Settings, parse_url
+lazy from gateway.api.backup_schedule import MAX_AGE, BackupJob
+lazy from gateway.api.backups import Backups
+lazy from gateway.daemon.lifecycle import Stopper, run_daemon, stop_with_parent
+lazy from gateway.rpc.endpoint import parse_endpoint
 lazy from gateway.web import server
 
 _FILE = click.Path(path_type=Path, readable=False)  # the subcommands' users need no access

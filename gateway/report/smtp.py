@@ -4,19 +4,19 @@
 import base64
 import contextlib
 import hashlib
-import smtplib
 import ssl
 from dataclasses import dataclass, field
 from email import policy, utils
-from email.header import Header
 from email.headerregistry import Address
-from email.message import EmailMessage
+lazy import smtplib
+lazy from email.header import Header
+lazy from email.message import EmailMessage
 
 from gateway.errors import AccessError, ConfigError, CopygateError, UnavailableError, reason_of
-from gateway.report.document import Document, as_html, as_text, printable
 from gateway.rpc.endpoint import Endpoint, parse_endpoint
-from gateway.rpc.tls import lenient
 from gateway.textfile import read_secret, read_text
+lazy from gateway.report.document import Document, as_html, as_text, printable
+lazy from gateway.rpc.tls import lenient
 
 STARTTLS, IMPLICIT, NONE = "starttls", "implicit", "none"
 PORTS = {STARTTLS: 587, IMPLICIT: 465, NONE: 25}

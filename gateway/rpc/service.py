@@ -4,6 +4,7 @@
 from collections.abc import Awaitable, Callable, Container, Iterable
 from dataclasses import dataclass, field
 from functools import lru_cache
+from typing import TYPE_CHECKING
 
 from google.protobuf.descriptor import Descriptor, FieldDescriptor, ServiceDescriptor
 from google.protobuf.message import DecodeError, Message
@@ -11,8 +12,11 @@ from google.protobuf.message_factory import GetMessageClass
 
 from gateway.errors import ProtocolError
 from gateway.rpc.endpoint import written
-lazy from gateway.proto.web_pb2 import LoginRecord
-lazy from gateway.security.identity import Principal
+
+# A dataclass would resolve a lazy import.
+if TYPE_CHECKING:
+    from gateway.proto.web_pb2 import LoginRecord
+    from gateway.security.identity import Principal
 
 AS_USER = "as_user."
 """Precedes the service's name in a gRPC call that a web server makes for a user. An older MDS

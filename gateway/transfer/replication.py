@@ -22,7 +22,9 @@ from gateway.backup.layout import Range, intersection, union
 from gateway.backup.operations import volume_pools
 from gateway.backup.turns import Turns
 from gateway.base.progress import Monitor
+from gateway.base.session import Session
 from gateway.base.streams import Rate, parallel
+from gateway.core import Client, Volume
 from gateway.errors import (
     AccessError,
     BusyError,
@@ -41,9 +43,7 @@ from gateway.volume_rules import Operation
 from gateway.volumes import namespace, permission, rewriting, scanning, snapshots
 from gateway.volumes.names import BLOCK_SIZE_4KN, MARK, block_size_warning, torn_warning
 from gateway.volumes.writing import open_for_writing
-lazy from gateway.base.session import Session
 lazy from gateway.client.mds import Volume as VolumeRecord
-lazy from gateway.core import Client, Volume
 lazy from gateway.mds.volumes.schedule import expired
 lazy from gateway.proto.nameserver2_pb2 import SnapshotSchedule
 lazy from gateway.records import Snapshot

@@ -4,9 +4,9 @@
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from gateway.base.session import Session
-from gateway.proto import attributes_pb2 as at
-from gateway.volumes.names import volume_path
+lazy from gateway.base.session import Session
+lazy from gateway.proto import attributes_pb2 as at
+lazy from gateway.volumes.names import volume_path
 
 FS_WANTED = "fs-service-wanted"
 """A client sets this attribute to ask `copygate up` for a file metadata service."""

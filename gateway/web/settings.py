@@ -5,12 +5,16 @@ import re
 import socket
 from dataclasses import dataclass
 from pathlib import Path
+from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from gateway.errors import ConfigError
 from gateway.rpc.endpoint import Endpoint, written
-lazy from gateway.api.backup_schedule import BackupJob
-lazy from gateway.api.backups import Backups
+
+# A dataclass would resolve a lazy import.
+if TYPE_CHECKING:
+    from gateway.api.backup_schedule import BackupJob
+    from gateway.api.backups import Backups
 
 LISTEN = "127.0.0.1:6780"
 READY = "serving the web interface at "

@@ -129,10 +129,12 @@ def test_completion_completes() -> None:
     assert "volume" in done.stdout
 
 
-def test_a_start_brings_neither_grpc_nor_rich() -> None:
+def test_help_imports_no_large_library() -> None:
+    """The help imports every command. A dataclass or a decorator can resolve a lazy import."""
+    large = "grpc", "rich", "google.protobuf", "cryptography", "pyroute2", "obstore", "gateway.core"
     code = (
-        "import sys; from gateway.cli.main import cli; cli(['volume', '--help'], "
-        "standalone_mode=False); print(sorted(m for m in sys.modules if m in ('grpc', 'rich')))"
+        "import sys; from gateway.cli.main import cli; cli(['--help'], "
+        f"standalone_mode=False); print(sorted(m for m in sys.modules if m in {large}))"
     )
     done = subprocess.run(
         [sys.executable, "-P", "-c", code],
