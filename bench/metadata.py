@@ -124,6 +124,7 @@ class Cluster:
         request = cl.HeartbeatRequest(
             chunkserver_id=chunkserver_id, uuid=disk(chunkserver_id), capacity_bytes=1 << 40,
             used_bytes=len(self._held[chunkserver_id]) * GIB, assignment_revision=1,
+            installation={"knows_grants": True},
         )  # fmt: skip
         for number in self._held[chunkserver_id]:
             group = self.groups[number]

@@ -48,6 +48,7 @@ from gateway.errors import (
     NotFoundError,
     OutdatedError,
     UnavailableError,
+    UnsupportedError,
     reason_of,
 )
 from gateway.health.space import describe_space
@@ -314,17 +315,14 @@ class Host:
         self, request: cluster_pb2.RegisterChunkserverRequest
     ) -> cluster_pb2.RegisterChunkserverResponse:
         try:
-            response = await self._mds.register_chunkserver(request)
+            await self._mds.probe(None)
+        except UnsupportedError as error:  # this one waits for the upgrade of the MDS
+            raise ForeignError(error.message, hint=error.hint) from error
+        try:
+            return await self._mds.register_chunkserver(request)
         except OutdatedError as error:
             self._explain(error)
             raise
-        if request.cluster_uuid and not response.cluster_uuid:
-            raise ForeignError(
-                "the MDS runs an older version that does not report its cluster ID",
-                context={"mds": self._settings.mds_grpc, "ours": request.cluster_uuid},
-                hint="upgrade the MDS",
-            )
-        return response
 
     async def _persist[T](self, call: Callable[[], Awaitable[T]], patience_s: float = 0) -> T:
         """Calls the MDS until it answers, or until the one of our cluster does. What it refuses is

@@ -14,7 +14,7 @@ ROOT_HINT = "use --owner root with --root-password-file, or list a directory of 
 
 
 class Capability(Flag):
-    """An earlier Copygate release has all of them, and itself refuses the methods that it lacks."""
+    """Every Copygate server has all of them."""
 
     SERVICES = auto()  # those of the package copygate: cluster, exports, moves, security
     SNAPSHOTS = auto()  # named snapshots, and clones of them
@@ -51,7 +51,7 @@ _SNAPSHOT_METHODS = {
 
 
 async def learn(client: MdsClient, data_addresses: str | None = None) -> Capability:
-    """Costs at most one call. See Servers.probe for `data_addresses`."""
+    """Raises UnsupportedError for a release that is too old. See Servers.probe."""
     if await client.probe(data_addresses):
         return ~Capability(0)
     return Capability.SYSTEM_DIRECTORIES if client.owner == ROOT_OWNER else Capability(0)

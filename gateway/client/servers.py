@@ -15,6 +15,7 @@ import grpc
 import grpc.aio
 from google.protobuf.message import DecodeError, Message
 
+from gateway import releases
 from gateway.client.link import REPLY_MAX as REPLY_MAX  # noqa: PLC0414 - its former location
 from gateway.client.link import Link
 from gateway.client.listed import further_servers
@@ -40,6 +41,7 @@ from gateway.rpc.grpc_checksums import DamageError
 from gateway.rpc.grpc_errors import cause, server_text
 from gateway.rpc.service import AS_USER, LOGIN_KEY
 from gateway.security.identity import Identity
+lazy from gateway.proto.cluster_pb2 import ClusterStatusRequest, ClusterStatusResponse
 
 log = logging.getLogger(__name__)
 
@@ -73,6 +75,7 @@ _QUERIES = ("Get", "List", "Find", "Check", "Await", "Watch")
 """Methods that begin so are also called again after a damaged reply."""
 DAMAGED_TRIES = 4
 
+_STATUS = "/copygate.ClusterService/Status"
 FRESH_S = 1.0
 LOOK = (
     "/curve.mds.CurveFSService/GetFileInfo",
@@ -149,21 +152,34 @@ class Servers:
 
     async def probe(self, data_addresses: str | None) -> bool:
         """Whether the servers have Copygate's services. If not, later calls go to `data_addresses`:
-        CurveBS answers gRPC there, and has only its dummy server one port above."""
-        if self._identity is not None or self._current.startswith("unix:"):
-            return True  # CurveBS has neither TLS nor Unix sockets
+        CurveBS answers gRPC there, and has only its dummy server one port above.
+
+        Raises UnsupportedError if the leader's release is too old.
+        """
         # Every release rejects this request before it checks access or does any work.
         unparsable = cast(Message, SimpleNamespace(SerializeToString=lambda: b"\xff"))
         try:
-            await self.call("/copygate.ClusterService/Status", unparsable, ns.FileInfo)
-        except InvalidArgumentError:
-            pass
+            await self.call(_STATUS, unparsable, ns.FileInfo)
+        except InvalidArgumentError as error:
+            refusal = cast(grpc.aio.AioRpcError, error.__cause__)
+            if refusal.trailing_metadata().get(INSTALLATION_KEY) is None:
+                await self._check_release()
         except UnsupportedError:
             if data_addresses:
                 self._addresses = [address.strip() for address in data_addresses.split(",")]
                 self._current = self._addresses[0]
             return False
         return True
+
+    async def _check_release(self) -> None:
+        """A leader of 0.7.0 or older tells its version only in the status."""
+        try:
+            status, _ = await self.call(_STATUS, ClusterStatusRequest(), ClusterStatusResponse)
+        except AccessError, BusyError, NotFitError:
+            return  # the caller's own request may still be served
+        if releases.names_too_old(status.version):
+            peer = f"the metadata server at {self._current}"
+            raise UnsupportedError(releases.too_old(peer), hint=releases.REMEDY)
 
     async def look(self) -> dict[str, str]:
         """By address: "leads", "follows", or why it does not answer."""

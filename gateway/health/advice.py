@@ -5,6 +5,7 @@ import shlex
 from collections import Counter
 from collections.abc import Iterator
 
+from gateway import releases
 from gateway.health import faults, outages, pairs
 from gateway.health.condition import CEPH_FULL, THEN
 from gateway.health.scrub import BadBlock
@@ -165,7 +166,9 @@ def _disks(status: Status) -> Iterator[str]:
     dead = {name for name, one in down.items() if one.is_dead and not one.has_one_service}
     for server in refused[:SHOWN]:
         rejoin = f"chunkserver {server.id}: copygate rejoin {shlex.quote(server.data)}"
-        if "--keep-data" in (server.refused or ""):
+        if releases.REMEDY in (server.refused or ""):
+            yield f"upgrade chunkserver {server.id}: see `copygate manual upgrading`"
+        elif "--keep-data" in (server.refused or ""):
             yield f"continue with the only copy, which is outdated, on {rejoin} --keep-data"
         elif status.copysets.without_majority:
             yield f"keep the data of chunkserver {server.id}: it may be the only copy"

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The version of each daemon, and which daemons have to be restarted after an upgrade."""
 
-import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
+from gateway import releases
 from gateway.health.status import Daemon
 from gateway.proto.cluster_pb2 import SessionStatus
 from gateway.proto.daemons_pb2 import DaemonStatus, Installation
@@ -27,11 +27,27 @@ def label(daemon: Daemon) -> str:
     return f"{_LABELS.get(daemon.kind, daemon.kind)} {daemon.name}"
 
 
-def warnings(daemons: Iterable[Daemon]) -> Iterator[str]:
-    """Names the daemons that need a restart, if there are any."""
-    if waiting := [label(daemon) for daemon in daemons if daemon.needs_restart]:
-        more = f" and {len(waiting) - _NAMED} more" if len(waiting) > _NAMED else ""
-        yield f"restart to run the installed version: {', '.join(waiting[:_NAMED])}{more}"
+def is_too_old(daemon: Daemon) -> bool:
+    """A standby that tells no version is. Of other kinds it may be unknown for other reasons."""
+    return releases.is_too_old(daemon.version) if daemon.version else daemon.kind == "mds"
+
+
+def warnings(daemons: Sequence[Daemon]) -> Iterator[str]:
+    """Names the daemons that are too old, and those that need a restart."""
+    if old := [*filter(is_too_old, daemons)]:
+        yield releases.refusal(each_of(old))
+    if waiting := [daemon for daemon in daemons if daemon.needs_restart]:
+        yield f"restart to run the installed version: {_listed(waiting)}"
+
+
+def each_of(daemons: Sequence[Daemon]) -> str:
+    """The daemons as the subject of a verb in the singular."""
+    return "each of " * (len(daemons) > 1) + _listed(daemons)
+
+
+def _listed(daemons: Sequence[Daemon]) -> str:
+    more = f" and {len(daemons) - _NAMED} more" if len(daemons) > _NAMED else ""
+    return ", ".join(map(label, daemons[:_NAMED])) + more
 
 
 def _daemon(report: DaemonStatus) -> Daemon:
@@ -51,14 +67,6 @@ def _clients(sessions: Iterable[SessionStatus], installed: Mapping[str, str]) ->
     for process in (session.process for session in sessions):
         if process.program:
             version, newest = process.version or None, installed.get(process.host)
-            is_outdated = bool(version and newest and is_older(version, newest))
+            is_outdated = bool(version and newest and releases.is_older(version, newest))
             name = f"{process.program} (pid {process.pid})"
             yield Daemon("client", name, process.host or None, version, newest, is_outdated)
-
-
-def is_older(version: str, other: str) -> bool:
-    return _numbers(version) < _numbers(other)
-
-
-def _numbers(version: str) -> tuple[int, ...]:
-    return tuple(map(int, re.findall(r"\d+", version)))

@@ -12,7 +12,13 @@ from pathlib import Path
 from gateway.base.session import Session
 from gateway.client._capabilities import Capability, learn
 from gateway.daemon.run_folder import named_folder
-from gateway.errors import ConfigError, CopygateError, InvalidArgumentError, reason_of
+from gateway.errors import (
+    ConfigError,
+    CopygateError,
+    InvalidArgumentError,
+    UnsupportedError,
+    reason_of,
+)
 from gateway.security.identity import find, replace_file
 from gateway.textfile import PASSWORD_VARIABLE, read_text
 lazy from gateway.base.renewal import keep_renewed, renew_if_due
@@ -118,9 +124,13 @@ async def running(
     at the end."""
     password = await asyncio.to_thread(app.root_password)
     found, address = Capability.SERVICES, await asyncio.to_thread(app.find_server)
-    with contextlib.suppress(CopygateError):  # the gateway waits for an MDS that is down
+    try:
         async with MdsClient(address, timeout_s=2, identity=access.identity) as probe:
             found = await learn(probe)
+    except UnsupportedError:
+        raise
+    except CopygateError:
+        pass  # the gateway waits for an MDS that is down
     found.require(Capability.SERVICES, "iSCSI exports")
     async with contextlib.AsyncExitStack() as stack:
         client = await stack.enter_async_context(

@@ -3,11 +3,13 @@
 
 from typing import Any
 
+from gateway import releases
 from gateway.daemon import installation
 from gateway.health.paths import SILENCE_S
 from gateway.mds.doors.context import Context
 from gateway.mds.doors.shared import Shared
 from gateway.mds.security.readiness import is_plain
+from gateway.mds.store.refusal import ClusterRefusalError
 from gateway.proto.daemons_pb2 import ListDaemonsResponse, ReportFileServiceResponse
 from gateway.rpc.service import Handler, Peer, Reply
 
@@ -31,6 +33,12 @@ def handlers(context: Context, shared: Shared) -> dict[str, Handler]:
 
     async def report_file_service(request: Any, _: bytes, peer: Peer) -> Reply:
         request.plain = is_plain(peer)
+        if not request.installation.knows_grants:
+            # It ignores the refusal, so the status has to show it.
+            reason = releases.refusal(f"the file metadata service at {request.address}")
+            request.leads, request.stopped, request.problem = False, True, reason
+            context.file_services.note(request)
+            raise ClusterRefusalError("FAILED_PRECONDITION", reason)
         context.file_services.note(request)
         return Reply(ReportFileServiceResponse(knows_names=True))
 

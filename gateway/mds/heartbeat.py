@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection, Iterable
 from functools import partial
 from typing import Any
 
+from gateway import releases
 from gateway.errors import StorageError
 from gateway.mds.copysets import changes, chunkservers, copysets, identity, moves, reach, survey
 from gateway.mds.copysets.destinations import Destinations
@@ -80,10 +81,25 @@ class Heartbeats:
             self._listed.add(request.uuid)
         return reply
 
+    def _check_release(self, request: Any, address: str, is_admitted: bool) -> None:
+        """`knows_grants` marks the releases that are admitted. The status shows a refusal."""
+        context, refusals = self._context, self._context.liveness.refusals
+        if is_admitted:
+            if request.uuid in refusals and releases.REMEDY in refusals[request.uuid][1]:
+                del refusals[request.uuid]
+            return
+        reason = releases.refusal(f"the chunkserver at {address[: chunkservers.TEXT_MAX]}")
+        if any(record.uuid == request.uuid for record in context.table.servers.values()):
+            if context.liveness.refusal(request.uuid, context.now_ms()) is None:
+                log.warning("%s", reason)
+            refusals[request.uuid] = (context.now_ms(), reason)
+        raise ClusterRefusalError("FAILED_PRECONDITION", reason)
+
     async def _register(self, request: Any, _: bytes, peer: Peer) -> Reply:
         """A store that is behind makes nothing new, but lets those that it knows take part: what
         they hold is asked of them (`copygate mds recover`)."""
         context = self._context
+        self._check_release(request, written(request.ip, request.port), request.knows_grants)
         await context.look(request)
         interval_ms = context.pace()
         if context.recovery.admits:
@@ -147,6 +163,7 @@ class Heartbeats:
 
     async def _heartbeat(self, request: Any, _: bytes, peer: Peer) -> Reply:
         context = self._context
+        self._check_release(request, str(peer), request.installation.knows_grants)
         record = context.table.servers.get(request.chunkserver_id)
         if record is None or (record.uuid, record.start_id) != (request.uuid, request.start_id):
             return await self._answer(request, peer)  # no sign of life of that chunkserver

@@ -173,9 +173,9 @@ def test_client_of_an_earlier_version_is_told_to_upgrade(cluster):
         request = pb.Request(service=store, file_system="shared", **operation)
         return cluster.wait(cluster.a.server.handle(request, b"", Peer())).message
 
-    for operation in ({"open_session": {"id": 1}}, {"create_file_system": {}}, {"describe": {}}):
-        assert "on the metadata service b; upgrade" in answer(**operation).message
-    assert "upgrade" in answer(list_file_systems={}).message
+    for kind in ("open_session", "create_file_system", "describe", "list_file_systems"):
+        assert "older than Copygate 0.7.0" in answer(**{kind: {}}).message
+    assert answer(describe={}, follows=True).condition == pb.Response.ELSEWHERE
     assert cluster.a.record() is None
 
 

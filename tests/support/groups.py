@@ -77,7 +77,6 @@ class Chunkserver:
     def __init__(self, number: int, groups: dict[Key, Group], zone: str = "") -> None:
         self.number = number
         self.pool: str | None = None
-        self.knows_grants = True
         self.uuid = str(uuid.UUID(int=number))
         self.zone = zone or f"zone{number}"
         self.port = 8200 + number
@@ -94,7 +93,7 @@ class Chunkserver:
             cl.RegisterChunkserverRequest(
                 uuid=self.uuid, ip="127.0.0.1", port=self.port, zone=self.zone,
                 data_directory=f"/data/{self.number}", capacity_bytes=1 << 40, pool=self.pool,
-                knows_grants=self.knows_grants,
+                knows_grants=True,
             )
         )  # fmt: skip
         self.id = response.chunkserver_id
@@ -105,7 +104,7 @@ class Chunkserver:
         request = cl.HeartbeatRequest(
             chunkserver_id=self.id, uuid=self.uuid, capacity_bytes=1 << 40, used_bytes=5,
             assignment_revision=self.revision, copysets=[*self._reports()], snapshots=True,
-            **{"clones": True} | changes,
+            installation={"knows_grants": True}, **{"clones": True} | changes,
         )  # fmt: skip
         response = await client.heartbeat(request)
         # What has to go first: the copyset may have been assigned again, to another member.

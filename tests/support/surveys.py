@@ -42,7 +42,7 @@ def survey(down=(), placement=PLACEMENT, paths=(1, 2), versions=None, **changes)
 
     def runs(kind, name, number):
         if number not in down:
-            version = (versions or {}).get(number, "0.6.0")
+            version = (versions or {}).get(number, "0.8.0")
             daemons.append(Daemon(kind, name, f"node{number}", version, version, False))
 
     for one in ids:

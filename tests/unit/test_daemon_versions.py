@@ -71,3 +71,15 @@ def test_client_needs_a_restart_only_if_its_machine_has_a_later_version():
     ]
     (warning,) = daemons.warnings(found)
     assert warning.endswith(": chunkserver 1, client nbdkit (pid 7)")
+
+
+def test_standby_and_client_before_the_last_release_are_named():
+    reports = [
+        DaemonStatus(kind="mds", name="a", installation=Installation(version="0.7.0")),
+        DaemonStatus(kind="mds", name="b", installation=Installation(version="unknown")),
+        DaemonStatus(kind="mds", name="c"),
+        DaemonStatus(kind="fs", name="only registered"),
+    ]
+    found = daemons.describe(reports, [session("d", "0.6.0")], Installation())
+    (warning,) = daemons.warnings(found)
+    assert warning.startswith("each of MDS c, client nbdkit (pid 7) is older than")

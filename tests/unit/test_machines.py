@@ -34,12 +34,12 @@ def permanence(found, *stopping):
 
 
 def test_healthy_cluster_can_do_without_any_machine():
-    described = machines.describe(survey(versions={2: "0.5.0"}))
+    described = machines.describe(survey(versions={2: "0.7.0"}))
     assert [one.name for one in described] == [f"node{n}" for n in range(1, 6)]
     first, second, *_, last = described
     kinds = ["etcd", "mds", "chunkserver", "chunkserver", "fs", "iscsi"]
     assert [one.kind for one in first.services] == kinds
-    assert (first.version, second.version) == ("0.6.0", "0.5.0")
+    assert (first.version, second.version) == ("0.8.0", "0.7.0")
     assert (last.state, last.used, last.capacity, len(last.services)) == ("online", 20, 200, 2)
     assert needed(survey()) == {}
 

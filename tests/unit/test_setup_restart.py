@@ -7,7 +7,7 @@ from types import SimpleNamespace as Fake
 import pytest
 from support.surveys import floating, gateway, survey
 
-from gateway.errors import ConfigError, UnavailableError
+from gateway.errors import ConfigError, UnavailableError, UnsupportedError
 from gateway.setup import layout
 from gateway.setup.model import Disk, Machine
 from gateway.setup.restart import actions as restart_actions
@@ -23,7 +23,7 @@ ALL = [layout.ETCD, layout.MDS, *LATER]
 
 def facts(outdated, found=None, **changes):
     units = frozenset({*outdated, "copygate-mount@a.service", "copygate-attach@b.service"})
-    return RestartFacts(NODE1, "0.6.0", units, (found or survey()).status, **changes)
+    return RestartFacts(NODE1, "0.8.0", units, (found or survey()).status, **changes)
 
 
 def plan(*arguments, dry_run=False, **changes):
@@ -47,14 +47,24 @@ def test_interrupted_run_continues_with_the_outdated_units(done):
 
 
 def test_disks_wait_for_every_other_mds():
-    assert plan(LATER, survey(versions={3: "0.5.0"})) == ["defer"]
-    assert plan(LATER, survey(versions={3: "0.10.0", 4: "0.5.0"})) == LATER
+    assert plan(LATER, survey(versions={3: "0.7.0"})) == ["defer"]
+    assert plan(LATER, survey(versions={3: "0.10.0", 4: "0.7.0"})) == LATER
     status = survey().status
     waiting = [replace(one, needs_restart=one.host == "node2") for one in status.daemons]
     [step] = restart.plan(facts(LATER, Fake(status=replace(status, daemons=waiting))))
     assert step.text.endswith("restarted node2")
     assert plan(LATER, Fake(status=replace(status, daemons=()))) == ["defer"]
     assert plan([], is_deferred=True) == ["finish"]
+
+
+@pytest.mark.parametrize(
+    ("versions", "named"),
+    [({3: "0.6.0"}, "MDS 10.0.0.3"), ({3: None}, "MDS 10.0.0.3"), ({4: "0.6.0"}, "chunkserver 41")],
+)
+def test_daemon_before_the_last_release_is_refused(versions, named):
+    with pytest.raises(UnsupportedError, match=named) as refused:
+        plan(ALL, survey(versions=versions))
+    assert "0.7.0" in refused.value.hint
 
 
 def test_degraded_cluster_is_refused_unless_another_machine_restarts():

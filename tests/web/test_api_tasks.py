@@ -118,7 +118,7 @@ def test_list_names_the_initiators_only_of_a_target_within_the_scope(api, web, s
     for name in ("lun-a", "lun-b"):
         cluster.volumes.create(name, "4M")
     iqn = api("PATCH /exports/lun-a", lun=1)["iqn"]
-    report = GatewayReport(gateway="far")
+    report = GatewayReport(gateway="far", installation={"knows_grants": True})
     report.addresses.add(ip="192.0.2.7", interface="eth1")
     logins = report.targets.add(iqn=iqn, serving=True).logins
     logins.sessions.add(initiator="iqn.2026-11.test:<i>host", address="192.0.2.9")

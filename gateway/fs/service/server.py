@@ -14,6 +14,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from gateway import releases
 from gateway.base import renewal
 from gateway.base.session import Session
 from gateway.daemon import audit, background
@@ -129,6 +130,9 @@ class Server:
         kind, began = request.WhichOneof("operation"), time.perf_counter()
         if self._serving is None or request.service != self._serving[2]:
             return Reply(pb.Response(condition=pb.Response.NOT_SERVING, message="not the leader"))
+        if not request.follows:
+            reason = releases.refusal(f"the mount or command at {peer}")
+            return Reply(pb.Response(error=errno.ENOSYS, message=reason))
         if kind is None:
             return Reply(pb.Response(error=errno.ENOSYS, message="the service is too old for this"))
         store, requests, _, witness = self._serving

@@ -81,12 +81,6 @@ def register(
     if known and (record.ip, record.port) != (request.ip, request.port):
         copysets.tell_everybody(txn)
     _note(txn, record, request, disk)
-    if not request.knows_grants and (of_pool := pool.get(txn, pool_of(record))).has_grants:
-        raise ClusterRefusalError(
-            "FAILED_PRECONDITION",
-            f"this chunkserver is too old for pool {pool.name_of(of_pool)}, in which one replica "
-            "can continue alone; upgrade it",
-        )
     # For one that returns, the heartbeat decides. It also counts the chunkservers that are down.
     if copysets_per_chunkserver and not known:
         make_copysets(

@@ -18,6 +18,7 @@ import grpc.aio
 from gateway.daemon import installation
 from gateway.errors import ConfigError, ProtocolError, StorageError
 from gateway.mds.store.refusal import ClusterRefusalError, NotFitError, NotLeaderError
+from gateway.proto.daemons_pb2 import Installation
 from gateway.rpc import frame
 from gateway.rpc.endpoint import Endpoint
 from gateway.rpc.grpc_checksums import REQUEST_MAX, Answer, Metadata, Outcome, Receiver
@@ -37,7 +38,8 @@ DETAIL_KEY = "copygate-detail-bin"
 LEADER_KEY = "copygate-leader-bin"
 """Where the server is that leads, when this one refuses for that reason; empty: nobody does."""
 INSTALLATION_KEY = "copygate-installation-bin"
-"""The Installation of a server that refuses because it does not lead."""
+"""The Installation of a server that refuses because it does not lead. The refusal of an unparsable
+request has only `knows_grants`, for Servers.probe."""
 MESSAGE_MAX = REQUEST_MAX
 REPLY_MAX = 64 << 20
 CALLS_MAX = 1024
@@ -169,7 +171,8 @@ def _answer(
 def _failure(method: Method, error: Exception) -> Outcome:
     match error:
         case ProtocolError():
-            outcome = _refusal(grpc.StatusCode.INVALID_ARGUMENT, str(error))
+            metadata = {INSTALLATION_KEY: Installation(knows_grants=True).SerializeToString()}
+            outcome = Outcome(b"", grpc.StatusCode.INVALID_ARGUMENT, str(error), metadata)
         case ClusterRefusalError():
             outcome = _refusal(grpc.StatusCode[error.code], error.detail)
         case NotLeaderError():

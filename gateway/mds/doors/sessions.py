@@ -3,6 +3,7 @@
 
 from typing import Any
 
+from gateway import releases
 from gateway.mds.doors.call import Call
 from gateway.mds.store import Transaction
 from gateway.mds.store.refusal import RefusalError
@@ -15,8 +16,9 @@ from gateway.mds.volumes import (
     tree,
 )
 from gateway.proto import nameserver2_pb2 as ns
+from gateway.rpc import frame
 from gateway.rpc.endpoint import reached_at
-from gateway.rpc.service import Peer
+from gateway.rpc.service import Peer, RpcError
 
 NAME_MAX = 128
 """Of what a client says of itself."""
@@ -47,6 +49,10 @@ def _process(told: ns.ClientProcess, peer: Peer) -> ns.ClientProcess | None:
 
 def open_file(txn: Transaction, call: Call, request: ns.OpenFileRequest) -> ns.OpenFileResponse:
     found = tree.find_open_to_reads(txn, request.fileName, call.caller(request))
+    if releases.names_too_old(request.clientVersion):
+        client = f"{request.process.program[:NAME_MAX] or 'the client'} at {call.peer}"
+        # A status has no text on baidu_std. This error ends the client's attempts, and it shows it.
+        raise RpcError(frame.ERPCAUTH, releases.refusal(client))
     openings.check_open(txn, found, request)
     if found.info.clone and not request.clones:
         raise RefusalError(

@@ -14,6 +14,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
 from typing import Any
 
+from gateway import releases
 from gateway.mds.copysets import identity
 from gateway.mds.shared import lun_history
 from gateway.mds.store import (
@@ -331,6 +332,10 @@ class Exports:
     def _hear(self, report: ex.GatewayReport, now_s: float) -> None:
         if report.ByteSize() > RECORD_MAX * 4:
             raise RefusalError(ns.kParaError, "the gateway's report is too long")
+        if not report.installation.knows_grants:
+            self._gateways.pop(report.gateway, None)
+            reason = releases.refusal(f"the iSCSI gateway {report.gateway}")
+            raise RefusalError(ns.kClientVersionNotMatch, reason)
         self._gateways.pop(report.gateway, None)
         self._gateways[report.gateway] = (now_s, report)
         while len(self._gateways) > GATEWAYS_MAX:

@@ -3,8 +3,9 @@
 
 from fnmatch import fnmatch
 
-from gateway.errors import ConfigError
-from gateway.health.daemons import is_older
+from gateway import releases
+from gateway.errors import ConfigError, UnsupportedError
+from gateway.health import daemons
 from gateway.setup import layout
 from gateway.setup.restart import actions
 from gateway.setup.restart.actions import RestartFacts, degraded, observe
@@ -35,7 +36,7 @@ def deferred_steps() -> list[Step]:
 
 
 def plan(facts: RestartFacts, *, dry_run: bool = False) -> list[Step]:
-    """Pure. Raises an error if the cluster is degraded."""
+    """Pure. Raises an error if the cluster is degraded, or has a daemon that is too old."""
     if facts.is_installed_in_future:
         raise ConfigError(
             "the clock is earlier than the installation, so outdated services cannot be told",
@@ -58,6 +59,11 @@ def plan(facts: RestartFacts, *, dry_run: bool = False) -> list[Step]:
         ]
 
     first, later = restarts(*FIRST), restarts(*LATER)
+    # The leader cannot see its standbys. A client's session can outlast its process.
+    old = [one for one in facts.status.daemons if one.kind != "client" and daemons.is_too_old(one)]
+    if (first or later) and old:
+        reason = releases.too_old(daemons.each_of(old))
+        raise UnsupportedError(f"nothing is restarted, because {reason}", hint=releases.REMEDY)
     # While another machine restarts a service, the steps wait for its end.
     if (first or later) and not (facts.status.ready or facts.other_restarts):
         raise degraded(facts.status, "nothing is restarted")
@@ -78,7 +84,7 @@ def plan(facts: RestartFacts, *, dry_run: bool = False) -> list[Step]:
 
 
 def _earlier_servers(facts: RestartFacts) -> list[str]:
-    """The other machines whose MDS is outdated. Release 0.5.0 tells that only to servers."""
+    """The other machines whose MDS is outdated."""
     servers = [one for one in facts.status.daemons if one.kind == "mds"]
     if not servers:
         return ["the metadata servers"]
@@ -86,5 +92,5 @@ def _earlier_servers(facts: RestartFacts) -> list[str]:
         one.host or one.name
         for one in servers
         if one.host != facts.machine.name
-        and (one.needs_restart or is_older(one.version or "0", facts.version))
+        and (one.needs_restart or releases.is_older(one.version or "0", facts.version))
     )

@@ -449,6 +449,9 @@ class ScriptedMds:
         self.interval_ms = 10
         self.next_interval_ms: int | None = None
 
+    async def probe(self, _: None) -> bool:
+        return True
+
     @property
     def last(self) -> cluster_pb2.HeartbeatRequest:
         return self.heard[-1]

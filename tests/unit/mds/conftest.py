@@ -190,6 +190,7 @@ def registration(number: int = 1, **changes: Any) -> cl.RegisterChunkserverReque
         "port": 8200 + number,
         "data_directory": f"/data/{number}",
         "capacity_bytes": 100 * GIB,
+        "knows_grants": True,
     }
     return cl.RegisterChunkserverRequest(**(fields | changes))
 
@@ -214,6 +215,7 @@ def heartbeat(number: int = 1, chunkserver_id: int = 1, **changes: Any) -> cl.He
         "used_bytes": 5,
         "snapshots": True,
         "clones": True,
+        "installation": {"knows_grants": True},
     }
     return cl.HeartbeatRequest(**(fields | changes))
 

@@ -106,7 +106,7 @@ async def export(mds, *gateways):
 
 
 async def report(mds, gateway, state, *, stopped=False, **target):
-    said = GatewayReport(gateway=gateway, stopped=stopped)
+    said = GatewayReport(gateway=gateway, stopped=stopped, installation={"knows_grants": True})
     luns = [GatewayReport.Lun(lun=1, state=state)] if state else []
     said.targets.add(**{"iqn": IQN, "serving": True, "open_portals": 2, "luns": luns} | target)
     await mds.client.list_exports(None, report=said)

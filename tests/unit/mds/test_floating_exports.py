@@ -32,11 +32,9 @@ async def test_gateways_of_a_floating_address_yield_only_to_each_other(mds):
 
 async def test_connections_are_told_only_for_the_addresses_of_visible_exports(mds):
     await export(mds, "v", "10.0.0.50/24")
-    report = ex.GatewayReport(gateway="new")
+    report = ex.GatewayReport(gateway="new", installation={"knows_grants": True})
     for ip in ("10.0.0.50", "10.0.0.51"):
         report.floating.connections.add(ip=ip, hosts=["10.0.0.9:50000"])
-    for one in (report, ex.GatewayReport(gateway="old")):
-        await mds.client.list_exports(report=one)
-    new, old = await mds.client.list_gateways()
+    await mds.client.list_exports(report=report)
+    [new] = await mds.client.list_gateways()
     assert list(new.floating.connections) == report.floating.connections[:1]
-    assert not old.HasField("floating")

@@ -208,6 +208,7 @@ async def test_who_began_to_follow_while_nothing_was_changed_needs_no_word_of_ch
         disk = cl.RegisterChunkserverRequest(
             uuid=str(uuid.uuid4()), ip="127.0.0.1", port=9, data_directory="/d", capacity_bytes=1
         )
+        disk.knows_grants = True
         await cluster.client.register_chunkserver(disk)
         leader = await cluster.leader()
         await cluster.pause()

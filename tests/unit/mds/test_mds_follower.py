@@ -44,7 +44,7 @@ def shared(config, etcd, tmp_path):
 
 async def register(server, number):
     request = cl.RegisterChunkserverRequest(
-        uuid=str(uuid.UUID(int=number)), port=8200 + number, **CHUNKSERVER
+        uuid=str(uuid.UUID(int=number)), port=8200 + number, knows_grants=True, **CHUNKSERVER
     )
     async with MdsClient(server.grpc_address, timeout_s=LIMIT_S) as client:
         await client.register_chunkserver(request)

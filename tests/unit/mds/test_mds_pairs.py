@@ -14,7 +14,7 @@ from gateway.errors import BusyError, CopygateError, InvalidArgumentError
 from gateway.health import switch_off
 from gateway.health.switch_off import Survey
 from gateway.mds.store import backup
-from gateway.mds.store.refusal import ClusterRefusalError, NotFitError
+from gateway.mds.store.refusal import NotFitError
 from gateway.proto import cluster_pb2 as cl
 
 Step = cl.ConfigurationStep
@@ -130,7 +130,11 @@ async def test_former_holder_is_stopped_and_disbelieved_after_a_force(pair):
     assert (await pair.status()).copysets.leaderless == len(pair.groups) - 1
 
     request = cl.HeartbeatRequest(
-        chunkserver_id=old.id, uuid=old.uuid, capacity_bytes=GIB, used_bytes=0
+        chunkserver_id=old.id,
+        uuid=old.uuid,
+        capacity_bytes=GIB,
+        used_bytes=0,
+        installation={"knows_grants": True},
     )
     report = request.copysets.add(logical_pool_id=key[0], copyset_id=key[1], member_id=holder)
     report.leader = report.members_committed = True
@@ -313,22 +317,6 @@ async def test_pool_of_two_replicas_needs_both_unless_it_is_told_otherwise(pair)
     await pair.switch("node2", on=False)
     await pair.settle()
     assert pair.serving_machines() == {None}
-
-
-async def test_mode_is_refused_with_an_older_chunkserver(mds):
-    model = await Model(mds).start(1, default=2)
-    _, old = [await model.add(zone) for zone in "ab"]
-    request = SetPoolReplicasRequest(pool="default", replicas=2, min_replicas=1)
-    old.knows_grants = False
-    await old.register(old)
-    with pytest.raises(BusyError, match="chunkserver 2 is too old"):
-        await mds.client.call(request)
-    old.knows_grants = True
-    await old.register(old)
-    await mds.client.call(request)
-    old.knows_grants = False
-    with pytest.raises(ClusterRefusalError, match="too old for pool default"):
-        await old.register(old)
 
 
 @pytest.mark.parametrize(

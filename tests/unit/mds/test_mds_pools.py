@@ -181,6 +181,7 @@ async def report_data(world, size, *, without=(), rooms=(TIB // 2,) * 3):
             request = cl.HeartbeatRequest(
                 chunkserver_id=server.id, uuid=server.uuid, capacity_bytes=TIB,
                 used_bytes=TIB - room, copysets=reports, space=space(room),
+                installation={"knows_grants": True},
             )  # fmt: skip
             await world.mds.client.heartbeat(request)
 

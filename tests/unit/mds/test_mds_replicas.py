@@ -461,7 +461,12 @@ async def beat_alone(client, number, **changes):
     server.id = number
     await client.heartbeat(
         cl.HeartbeatRequest(
-            chunkserver_id=number, uuid=server.uuid, capacity_bytes=1, used_bytes=0, **changes
+            chunkserver_id=number,
+            uuid=server.uuid,
+            capacity_bytes=1,
+            used_bytes=0,
+            installation={"knows_grants": True},
+            **changes,
         )
     )
 
