@@ -31,7 +31,6 @@
 
 #define CG_LOCAL_MAGIC      UINT64_C(0x70616d6c61636f6c) // "localmap"
 #define CG_LOCAL_VERSION    3U
-#define CG_LOCAL_UNSTAMPED  2U // the version without `file_stamp`
 #define CG_LOCAL_BLOCK      4096U
 #define CG_LOCAL_BLOCKS_MAX 4096U // of a chunk: 16 MiB
 #define CG_LOCAL_SLOTS_MAX  (1U << 20)
@@ -51,7 +50,7 @@ struct cg_local_header {
     _Atomic uint64_t closed;
     _Atomic uint64_t epoch_generation;
     uint64_t lease_count; // CG_LOCAL_LEASES
-    uint64_t has_load;    // a struct cg_local_load follows the leases; 0 before release 0.6.0
+    uint64_t has_load;    // 1: a struct cg_local_load follows the leases
     uint8_t reserved[4096 - 56];
 };
 

@@ -33,7 +33,7 @@ struct cg_local_answer {
     int32_t status; // 0, or -ENOENT: not open at present, ask by request first
     uint32_t slot;
     uint64_t tag;
-    uint64_t file_stamp; // the slot's; meaningless with a map of CG_LOCAL_UNSTAMPED
+    uint64_t file_stamp; // the slot's
 };
 
 _Static_assert(sizeof(struct cg_local_ask) == 32, "the local door's question has a fixed size");

@@ -21,7 +21,7 @@ class Unconfirmed:
 
     gateway: str
     running: bool
-    """If not, it is dead or cannot reach the MDS, or one of the two is of an earlier release."""
+    """If not, it is dead or cannot reach the MDS."""
 
 
 def has_applied(report: GatewayReport, iqn: str, revision: int) -> bool:

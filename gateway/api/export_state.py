@@ -56,7 +56,6 @@ class ExportGateway:
     sessions: int | None = None
     """In a list of exports, known only for the gateway on this machine."""
     luns: tuple[GatewayLun, ...] = ()
-    """Empty for a gateway of an earlier release."""
     holds_address: bool | None = field(default=None, metadata=OMIT_IF_NONE)
     """With a floating address: whether the gateway's machine has it."""
 

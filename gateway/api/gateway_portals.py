@@ -19,7 +19,7 @@ class GatewayPortal:
 
     gateway: str
     portal: str | None
-    """None: the gateway is of an earlier release, which does not report its addresses."""
+    """None: the gateway reports no address."""
     interface: str | None
     local: bool
     """Only the gateway's own machine reaches it."""

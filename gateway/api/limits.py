@@ -67,7 +67,7 @@ class Limits:
 
         Each given limit is replaced together with its burst. The others stay, unless `clear` is
         true. "default" removes a limit, and "unlimited" also overrides the pool's default. Raises
-        UnsupportedError on a CurveBS cluster or with an older MDS.
+        UnsupportedError on a CurveBS cluster.
         """
         change = limit_change(settings, clear)
         return limits_of(self._session.run(lambda mds: mds.set_limits(volume, change)))

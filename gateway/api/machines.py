@@ -1,14 +1,13 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The machines of a cluster, and the reports about their disks."""
 
-import contextlib
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 
 from gateway.api.export_state import is_running
 from gateway.base.session import Session
 from gateway.daemon import smart
-from gateway.errors import NotFoundError, UnsupportedError
+from gateway.errors import NotFoundError
 from gateway.health import health, machines
 from gateway.health.machines import Machine
 from gateway.health.switch_off import Survey
@@ -68,5 +67,4 @@ def report_disks(session: Session) -> None:
 
 
 def _report(session: Session, chunkserver: int, data: str) -> None:
-    with contextlib.suppress(UnsupportedError):  # during an upgrade
-        session.call(RecordDisksRequest(disks=[smart.inspect(chunkserver, data)]))
+    session.call(RecordDisksRequest(disks=[smart.inspect(chunkserver, data)]))

@@ -107,8 +107,6 @@ class Pools:
             raise InvalidArgumentError(
                 f"the minimum must be between 1 and {replicas} replicas, not {minimum!r}"
             )
-        if (replicas, minimum) == (2, 1):
-            check_servers_know_grants(self._session)
 
     def _wait(self, name: str, replicas: int, monitor: Monitor) -> None:
         """Reports progress and each new obstacle until all copysets have the number."""
@@ -161,24 +159,6 @@ class Pools:
         if not status.not_fit and session.run(lambda mds: mds.schedule()).paused:
             obstacles.append("replica moves are paused; run: copygate cluster balance --resume")
         return pool, obstacles
-
-
-def check_servers_know_grants(session: Session) -> None:
-    """Raises BusyError unless each MDS does. The leader knows nothing of its standbys."""
-    states = session.run(lambda mds: mds.servers())
-    for address, state in states.items():
-        if state not in ("leads", "follows"):
-            raise BusyError(
-                f"the metadata server at {address} does not answer, and may be too old for a "
-                "minimum of 1 replica",
-                hint="start it",
-            )
-    servers = [one for one in session.run(lambda mds: mds.daemons()) if one.kind == "mds"]
-    if len(servers) < len(states) or not all(one.installation.knows_grants for one in servers):
-        raise BusyError(
-            "a metadata server is too old for a minimum of 1 replica",
-            hint="upgrade and restart all of them; see: copygate machine list",
-        )
 
 
 def _remaining(pool: Pool) -> int:

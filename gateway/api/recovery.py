@@ -95,7 +95,7 @@ def recover_metadata(
 def _access(session: Session) -> tuple[tuple[UserInfo, ...], tuple[Token, ...]]:
     try:
         active = tuple(user for user in Users(session).list() if user.state == "active")
-    except CopygateError:  # no authority, or an earlier release
+    except CopygateError:  # no authority
         return (), ()
     try:
         return active, Security(session).list_tokens()

@@ -86,7 +86,7 @@ class Replica:
     """The latest snapshot is dated later than its arrival. One of the sites has a wrong clock, and
     `age_s` counts only from the arrival."""
     condition: Condition | None = field(default=None, compare=False, metadata=OMIT_IF_NONE)
-    """That of the replica's volume in this cluster. An MDS of an earlier release reports none."""
+    """That of the replica's volume in this cluster."""
 
     def is_older_than(self, seconds: int) -> bool:
         """Whether the latest snapshot is older than this, has an unknown age, or is missing."""

@@ -117,7 +117,7 @@ class VolumeInfo:
     condition: Condition | None = field(
         default=None, kw_only=True, compare=False, metadata=OMIT_IF_NONE
     )
-    """Set by `list`, `search` and `details`, except with CurveBS or an earlier release's MDS."""
+    """Set by `list`, `search` and `details`, except with CurveBS."""
 
 
 @dataclass(frozen=True)
@@ -296,7 +296,7 @@ class Volumes:
         """Returns whether each volume is served, consistent, redundant and backed up.
 
         The keys are full paths. A name that is not a volume is omitted, and so are all names with
-        CurveBS or an earlier release's MDS.
+        CurveBS.
         """
         return conditions(self._session, [volume_path(name) for name in names])
 

@@ -23,7 +23,6 @@ from gateway.errors import (
     CopygateError,
     ProtocolError,
     UnavailableError,
-    UnsupportedError,
     reason_of,
 )
 from gateway.proto import security_pb2 as sec
@@ -153,10 +152,7 @@ async def _reissue(
     asked = sec.ReissueRequest(
         certificate=present.certificate, signing_request=request, proof=proof
     )
-    try:
-        return await _call_plain(client, "Reissue", asked, sec.CertificateResponse)
-    except UnsupportedError:  # an earlier release, which renews through its Unix socket
-        return await _renew(present, request, client)
+    return await _call_plain(client, "Reissue", asked, sec.CertificateResponse)
 
 
 async def _with_current_authority(identity: Identity, client: SecurityClient) -> Material:
@@ -165,10 +161,7 @@ async def _with_current_authority(identity: Identity, client: SecurityClient) ->
     if certificates.is_current(present.authority):
         return present
     asked = sec.GetAuthorityRequest()
-    try:
-        response = await _call_plain(client, "FetchAuthority", asked, sec.GetAuthorityResponse)
-    except UnsupportedError:
-        return present
+    response = await _call_plain(client, "FetchAuthority", asked, sec.GetAuthorityResponse)
     if certificates.supersedes(response.certificate, present.authority):
         await store(identity, present, response.certificate, None)
     return identity.read()

@@ -199,8 +199,8 @@ def _report_unconfirmed(gateways: Sequence[Unconfirmed]) -> int:
         detail = (
             "Hosts may keep their earlier access through it. The gateway continues to try."
             if one.running
-            else "It is down, unreachable or of an earlier release. If it still runs, hosts keep "
-            "their earlier access until it has read the change."
+            else "It is down or unreachable. If it still runs, hosts keep their earlier access "
+            "until it has read the change."
         )
         click.echo(
             f"copygate: warning: gateway {one.gateway} has not confirmed the change\n  {detail}",

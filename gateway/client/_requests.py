@@ -74,6 +74,6 @@ async def get_former_export(
     """The settings for a new export of a volume; see GetExportRequest.former_of."""
     try:
         reply = await mds.call(GetExportRequest(iqn="", former_of=path, as_before=as_before))
-    except NotFoundError:  # also from a server of an earlier release
+    except NotFoundError:
         return None
     return reply.export.record if reply.HasField("export") else None

@@ -236,8 +236,7 @@ class MdsClient:
         return segment.logicalPoolID, chunk.copysetID, chunk.chunkID
 
     async def clients(self, path: str, *, writers: bool = False) -> Sequence[str]:
-        """Who has the volume open. ``writers`` omits readers, except on CurveBS and on an MDS of an
-        earlier release."""
+        """Who has the volume open. ``writers`` omits readers, except on CurveBS."""
         response = await self.call(_requests.clients_request(path, writers=writers))
         return [describe_client(client) for client in response.clientInfo]
 
@@ -500,7 +499,7 @@ class MdsClient:
         choose_lun_of: str | None = None,
     ) -> ex.PutExportResponse:
         """As put_export. The server gives the volume ``choose_lun_of`` a number that no other
-        volume has had; a server of an earlier release keeps the record's number."""
+        volume has had."""
         request = ex.PutExportRequest(
             record=record, expected_revision=expected_revision, choose_lun_of=choose_lun_of
         )

@@ -11,7 +11,7 @@ from datetime import UTC, datetime
 from uuid import UUID
 
 from gateway.errors import CopygateError, ProtocolError, UnavailableError
-from gateway.proto import cli2_pb2, recovery_pb2, security_pb2
+from gateway.proto import recovery_pb2, security_pb2
 from gateway.rpc import frame, tls
 from gateway.rpc.client import BaiduClient, CallError
 from gateway.rpc.endpoint import Endpoint, parse_endpoint
@@ -154,7 +154,7 @@ async def _identify(client: BaiduClient, number: int, cluster: int) -> str | Non
     except CallError as error:
         if error.code not in _UNKNOWN_METHOD:
             raise
-        return await _identify_earlier_version(client)
+        return "the server that answers there is not a chunkserver, or it is too old"
     if cluster and found.cluster and found.cluster != cluster:
         return "a chunkserver of another cluster answers there"
     if found.chunkserver_id != number:
@@ -162,25 +162,8 @@ async def _identify(client: BaiduClient, number: int, cluster: int) -> str | Non
     return None
 
 
-async def _identify_earlier_version(client: BaiduClient) -> str | None:
-    """Any chunkserver knows this method, even if it refuses it to the caller's role."""
-    request = cli2_pb2.GetLeaderRequest2(logicPoolId=0, copysetId=0)
-    try:
-        await client.call(
-            "curve.chunkserver.CliService2",
-            "GetLeader",
-            request,
-            cli2_pb2.GetLeaderResponse2,
-            timeout_s=_UNLIMITED_S,
-        )
-    except CallError as error:
-        if error.code in _UNKNOWN_METHOD:
-            return "the server that answers there is not a chunkserver"
-    return None
-
-
 async def _greet(client: BaiduClient) -> None:
-    """An error reply also counts, because a standby or an earlier version sends one."""
+    """An error reply also counts, because a standby sends one."""
     request, reply = security_pb2.GetAuthorityRequest(), security_pb2.GetAuthorityResponse
     with contextlib.suppress(CallError):
         await client.call(

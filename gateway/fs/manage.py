@@ -18,7 +18,6 @@ from gateway.errors import (
     InvalidArgumentError,
     NotFoundError,
     UnavailableError,
-    UnsupportedError,
 )
 from gateway.fs import registry, services, stage
 from gateway.fs.data import volume
@@ -139,10 +138,9 @@ def claim_volume(
 ) -> pb.FileSystem:
     """Precedes changes to the volume or the stage. Returns the record with its present claim."""
     if volume.is_used(system):
-        with contextlib.suppress(UnsupportedError):  # such a service has never moved one
-            reply = link.call(claim_volume=pb.Claim(uuid=system.uuid, take_over=take_over))
-            check_uuid(found := reply.descriptions[0].file_system, system.uuid)
-            system.volume_claim.CopyFrom(found.volume_claim)
+        reply = link.call(claim_volume=pb.Claim(uuid=system.uuid, take_over=take_over))
+        check_uuid(found := reply.descriptions[0].file_system, system.uuid)
+        system.volume_claim.CopyFrom(found.volume_claim)
     return system
 
 

@@ -9,7 +9,7 @@ from typing import Any
 from gateway.base import loop
 from gateway.base.progress import Monitor
 from gateway.base.session import Session
-from gateway.errors import BusyError, CopygateError, UnavailableError, UnsupportedError
+from gateway.errors import BusyError, CopygateError, UnavailableError
 from gateway.fs import link, registry, services
 from gateway.fs.link import BlockingLink
 from gateway.fs.manage import open_link
@@ -31,11 +31,6 @@ def move(cluster: Session, name: str, service: str, monitor: Monitor) -> FileSys
         if registry.name_of(source.registration) == service:
             if system.move.phase:
                 _step(source, Step.CANCEL, id=system.move.id)
-        elif not (source.registration.name and destination.name):
-            raise UnsupportedError(
-                "the default file metadata service is too old for this",
-                hint="upgrade and restart it",
-            )
         else:
             _claim(cluster, source, system)
             _transfer(cluster, source, target, monitor)

@@ -18,7 +18,6 @@ from gateway.errors import (
     InvalidArgumentError,
     OperationCancelledError,
     StorageError,
-    UnsupportedError,
 )
 from gateway.fs import check, layout
 from gateway.fs.data.objects import ObjectBackend
@@ -65,9 +64,7 @@ def set_endpoint(
         if is_checked:
             _require_data(cluster, new, monitor, "copy the missing objects, or give --force")
         change = pb.Configure(values=new, fields=["endpoint", "region"])
-        now = link.call(configure=change).descriptions[0].file_system
-        if (now.endpoint, now.region) != (new.endpoint, new.region):
-            raise UnsupportedError("the service is too old for this", hint="upgrade and restart it")
+        link.call(configure=change)
         if is_checked and is_written and new.endpoint != old.endpoint:
             monitor.sleep(FOLLOW_S)  # the mounts may reach an old store that this command does not
             hint = f"the endpoint is changed; copy the latest objects from {old.endpoint or 'S3'}"

@@ -8,8 +8,8 @@ from collections.abc import Awaitable, Callable
 
 from gateway.base.session import Session
 from gateway.daemon import installation
-from gateway.errors import ConfigError, CopygateError, UnsupportedError
-from gateway.proto.daemons_pb2 import FileServiceReport, ReportFileServiceResponse
+from gateway.errors import CopygateError
+from gateway.proto.daemons_pb2 import FileServiceReport
 
 log = logging.getLogger("gateway.fs")
 
@@ -50,22 +50,11 @@ class Reporter:
                     await self._sending
                 await self._send()
 
-    async def require_names(self) -> None:
-        """Raises ConfigError if the MDS would take a named service for the default one, and so
-        miss the failure of either."""
-        with contextlib.suppress(UnsupportedError):
-            if (await self._call()).knows_names:
-                return
-        raise ConfigError("the MDS is too old for --service", hint="upgrade and restart it first")
-
-    async def _call(self) -> ReportFileServiceResponse:
+    async def _send(self) -> None:
         report = FileServiceReport()
         report.CopyFrom(self.report)
         report.installation.CopyFrom(installation.THIS.describe())
-        return await asyncio.to_thread(lambda: self._cluster.call(report))
-
-    async def _send(self) -> None:
         try:
-            await self._call()
+            await asyncio.to_thread(lambda: self._cluster.call(report))
         except CopygateError as error:
             log.debug("cannot report to the cluster's metadata server: %s", error)

@@ -52,8 +52,6 @@ def turn_on(cluster: Session, link: BlockingLink, size: int, pool: str | None) -
         raise InvalidArgumentError(f"{system.name} has no use for a stage: its data is in a volume")
     stage = stage_of(system)
     stage.stage_id, stage.pool = system.stage_id or 1 + secrets.randbits(31), pool or ""
-    if not system.stage_id:
-        link.call(retire_stage=pb.Empty())  # an older service refuses, before there is a volume
     volume.create(cluster, stage)
     found = Volumes(cluster).get(volume_of(stage)).pool or DEFAULT_POOL
     if pool and pool != found:

@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Lists, restores and empties the trash of a file system."""
 
-import contextlib
 import os
 import posixpath
 from collections.abc import Iterator, Sequence, Set
@@ -11,7 +10,7 @@ from itertools import accumulate
 
 from gateway.base.progress import Monitor
 from gateway.base.session import Session
-from gateway.errors import ExistsError, InvalidArgumentError, NotFoundError, UnsupportedError
+from gateway.errors import ExistsError, InvalidArgumentError, NotFoundError
 from gateway.fs import deletions
 from gateway.fs.deletions import Entries
 from gateway.fs.link import BlockingLink
@@ -158,9 +157,8 @@ def _state_before(top: bytes, entries: Sequence[pb.TrashEntry]) -> list[pb.Trash
 
 
 def _mark(link: BlockingLink, entries: Sequence[pb.TrashEntry]) -> None:
-    with contextlib.suppress(UnsupportedError):  # the service is of an earlier version
-        for first in range(0, len(entries), MARK_STEP):
-            link.call(leave_out=pb.TrashEntries(entries=entries[first : first + MARK_STEP]))
+    for first in range(0, len(entries), MARK_STEP):
+        link.call(leave_out=pb.TrashEntries(entries=entries[first : first + MARK_STEP]))
 
 
 def _nothing_for(what: str, left_out: int = 0) -> NotFoundError:

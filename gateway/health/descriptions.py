@@ -20,9 +20,6 @@ def warnings(coverage: DescriptionCoverage) -> Iterator[str]:
             f"the volume descriptions on chunkserver {_some(coverage.behind)} are missing or "
             "outdated; check the free space and the log"
         )
-    if coverage.unsupported:
-        older = _some(coverage.unsupported)
-        yield f"chunkserver {older} will keep volume descriptions once upgraded"
 
 
 def _some(numbers: Sequence[int]) -> str:

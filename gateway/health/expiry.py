@@ -15,7 +15,7 @@ SHOWN = 5
 
 
 def warnings(report: cl.ClusterStatusResponse, identity: Identity | None) -> list[str]:
-    """`identity` is the caller's. Clients, and callers of an earlier MDS, learn only of theirs."""
+    """`identity` is the caller's. Clients learn only of theirs."""
     told = report.certificates
     found = [*_authority(told, identity)]
     own = [*_own(identity)] if identity is not None else []

@@ -304,8 +304,7 @@ def of_repair(status: Status) -> Iterator[Problem]:
             f"chunkserver {number} is not catching up: it copies no faster than the clients write, "
             "or its copy keeps starting again",
             f"chunkserver {number} is not catching up: check its log, link, disk and --copy-rate, "
-            "or limit the clients' writes; if any chunkserver runs an earlier release, upgrade it "
-            "or pause the deletion of snapshots",
+            "or limit the clients' writes",
             key=f"outpaced {number}",
         )
 

@@ -8,7 +8,7 @@ from dataclasses import replace
 from gateway.base import loop
 from gateway.base.session import Session
 from gateway.daemon import installation
-from gateway.errors import AccessError, UnsupportedError
+from gateway.errors import AccessError
 from gateway.health import (
     advice,
     daemons,
@@ -74,8 +74,8 @@ def status(session: Session) -> Status:
 
 
 def _daemons(session: Session) -> Sequence[DaemonStatus]:
-    """An MDS of an earlier version lists none, and only administrators and monitors see them."""
-    with contextlib.suppress(UnsupportedError, AccessError):
+    """Only administrators, monitors and servers see them."""
+    with contextlib.suppress(AccessError):
         return loop.wait(session.client.daemons())
     return []
 
@@ -88,7 +88,7 @@ def certificate_warnings(report: cl.ClusterStatusResponse, identity: Identity | 
 
 
 def _security(report: cl.ClusterStatusResponse, address: str) -> tuple[str, list[str]]:
-    """Status.security and its warnings. An MDS of an earlier version is always open."""
+    """Status.security and its warnings."""
     told = report.security
     if told.open or not report.HasField("security"):
         addresses = [address, *(server.address for server in report.chunkservers)]
@@ -364,13 +364,7 @@ def _with_file_systems(found: Status, services: Sequence[FileServiceStatus]) -> 
         systems += map(filesystems.health_of, told.file_systems)
         spaces.append(filesystems.etcd_of(told.etcd))
         warnings += filesystems.etcd_warnings(spaces[-1], filesystems.of_service(name, names))
-        is_outdated = bool(leaders) and not leader.report.HasField("health")
-        if is_needed and (is_outdated or any(one.earlier_version for one in members)):
-            warnings.append(
-                "the file metadata service is too old to report the errors of mounts; upgrade and "
-                "restart it"
-            )
-        is_unheard = any(one.unknown and not one.earlier_version for one in members)
+        is_unheard = any(one.unknown for one in members)
         is_unchecked |= is_needed and (told.unchecked or is_unheard)
     return replace(
         found,

@@ -101,13 +101,9 @@ def _path(iqn: str, number: int, entry: GatewayPortals, targets: Targets) -> Lun
         return path(DOWN, "is not running, or cannot reach the MDS")
     if (target := targets[entry.gateway].get(iqn)) is None:
         return path(DOWN, "has not set up the target")
-    # A gateway of an earlier release reports only whether the whole target is served.
-    is_detailed = target.HasField("open_portals")
-    assumed = ACTIVE if target.serving and not target.luns else DOWN
-    state = next((lun.state for lun in target.luns if lun.lun == number), assumed)
+    state = next((lun.state for lun in target.luns if lun.lun == number), DOWN)
     reason = REPORTS + target.reason if target.reason else "has not set up the LUN"
-    listens = target.open_portals if is_detailed else target.serving
-    if state not in (ACTIVE, STANDBY) or not listens:
+    if state not in (ACTIVE, STANDBY) or not target.open_portals:
         return path(DOWN, reason)
     lacks_portal = not target.serving and target.open_portals < len(entry.portals)
     return path(state, reason if lacks_portal else None)

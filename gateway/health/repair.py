@@ -56,7 +56,7 @@ class Repair:
 
 
 def describe(report: cl.RepairStatus) -> Repair | None:
-    """None if nothing is being repaired, or the MDS is of an earlier release."""
+    """None if nothing is being repaired."""
     if not report.replicas:
         return None
     return Repair(

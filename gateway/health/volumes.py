@@ -17,7 +17,7 @@ WARNINGS_SHOWN = 10
 
 
 def conditions(session: Session, paths: Sequence[str]) -> dict[str, Condition]:
-    """By path. Omits what is not a volume, and all volumes of CurveBS or an earlier release."""
+    """By path. Omits what is not a volume, and all volumes of CurveBS."""
     found = {}
     with contextlib.suppress(UnsupportedError):
         for first in range(0, len(paths), PAGE):

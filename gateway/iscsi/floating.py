@@ -8,7 +8,7 @@ import contextlib
 import ipaddress
 from collections.abc import Iterable, Sequence
 
-from gateway.errors import ConfigError, ExistsError, InvalidArgumentError, UnavailableError
+from gateway.errors import ExistsError, InvalidArgumentError, UnavailableError
 from gateway.iscsi import rules
 from gateway.iscsi.all_gateways import GATEWAYS_MAX, Choice, Interface, Omitted, interfaces_of
 from gateway.proto.export_pb2 import GatewayReport
@@ -100,11 +100,6 @@ def choose(
             reasons[name] = f"its subnet is {near[0]}, not {address.network}"
         elif not own:
             reasons[name] = f"it has no address in {address.network}"
-        elif not report.HasField("floating"):
-            raise ConfigError(
-                f"the gateway {name} or the MDS is of a release without floating addresses",
-                hint="upgrade and restart all machines first",
-            )
         elif report.floating.problem:
             reasons[name] = report.floating.problem
         elif chosen.get(name) in own:

@@ -69,7 +69,6 @@ class Placement:
         """Each standby LUN, with a gateway that reports it as active."""
         for peer in reports:
             for entry in peer.targets if peer.gateway != self._gateway else ():
-                # A gateway of an earlier release does not count its hosts.
                 if (target := self._targets.get(entry.iqn)) and entry.HasField("recent_hosts"):
                     active = {lun.lun for lun in entry.luns if lun.state == luns.ACTIVE}
                     standby = target.standby()

@@ -46,8 +46,8 @@ async def read(client: MdsClient, volumes: Mapping[str, Volume]) -> dict[str, st
 
 def describe(status: Status, name: str) -> str:
     """The report for a pool. It is low while `copygate status` warns about one of its disks."""
-    pools = {pool.name: pool for pool in status.pools}  # an earlier MDS reports none
-    if not name or (pools and name not in pools):  # the MDS allocates from the default pool
+    pools = {pool.name: pool for pool in status.pools}
+    if name not in pools:  # the MDS allocates from the default pool
         name = DEFAULT_POOL
     servers = [s for s in status.chunkservers if s.needed and (s.pool or DEFAULT_POOL) == name]
     is_low = any(s.space and s.space.state for s in servers)

@@ -25,8 +25,7 @@ def handlers(context: Context, shared: Shared) -> dict[str, Handler]:
             if presence := context.liveness.seen.get(number):
                 add(kind="chunkserver", name=str(number), installation=presence.installation)
         for report in sorted(shared.gateways(SILENCE_S), key=lambda one: one.gateway):
-            known = report.installation if report.HasField("installation") else None
-            add(kind="iscsi", name=report.gateway, installation=known)
+            add(kind="iscsi", name=report.gateway, installation=report.installation)
         for service in context.file_services.describe({}):
             add(kind="fs", name=service.report.address, installation=service.report.installation)
         return Reply(response)

@@ -359,9 +359,7 @@ class Heartbeats:
             scrub=request.scrub if request.HasField("scrub") else None,
             space=request.space if request.HasField("space") else None,
             metrics=reached_at(request.metrics, str(peer)),
-            snapshots=request.snapshots,
-            clones=request.clones,
-            installation=request.installation if request.HasField("installation") else None,
+            installation=request.installation,
             epoch_revision=request.epoch_revision,
             unreachable=request.unreachable[: chunkservers.TEXT_MAX],
             transport=transport_of(request),
@@ -404,7 +402,6 @@ class Heartbeats:
         record = context.table.servers.get(request.chunkserver_id)
         if record is None or record.uuid != request.uuid:
             raise ClusterRefusalError("NOT_FOUND", "the chunkserver must register first")
-        context.coverage.note_call(record.id)
         zone = context.holder_zone(record.id)
         return Reply(await context.holders.follow(request, zone, context.pace()))
 
@@ -448,12 +445,9 @@ def take_heartbeat(
     has_made = record.assigned_revision < known <= copysets.revision(txn)
     # A disk that an earlier release has filled further must not refuse writes after the upgrade.
     has_spare = request.space.HasField("tight") and not request.space.tight
-    # It may have registered with an MDS of an earlier release.
-    is_upgraded = request.installation.knows_grants and not record.knows_grants
     has_changed = record.disk_error != disk_error or (has_spare and not record.holds_back)
-    if has_made or has_changed or is_upgraded:
+    if has_made or has_changed:
         record.disk_error = disk_error
-        record.knows_grants |= is_upgraded
         record.holds_back |= has_spare
         if has_made:  # else it has heard of more than this store, which was restored from a backup
             record.assigned_revision = known

@@ -36,7 +36,7 @@ UPGRADE = signal.SIGUSR2
 """Has a server start its successor. Not SIGHUP: a terminal that is closed sends that."""
 PREDECESSOR = "COPYGATE_NBD_PREDECESSOR"
 """In a successor's environment: the descriptors of the socket to the running server, and of the one
-that it listens on. Then the format of the running server's state, unless that format is 1."""
+that it listens on. Then the format of the running server's state."""
 RELAY = "COPYGATE_NBD_RELAY"
 """Also there if the server has a TLS relay: the descriptors `public` and `private_path`. The
 listener in PREDECESSOR is then the private one, so a version without TLS exposes nothing."""
@@ -229,12 +229,11 @@ def _take(link: socket.socket) -> Legacy:
 def inherit() -> tuple[socket.socket, Legacy | None]:
     """What the running server passes on: the socket to listen on, and the `legacy` for Server; None
     if it was killed before."""
-    link_fd, listener_fd, *rest = map(int, os.environ.pop(PREDECESSOR).split(","))
-    offered_format = rest[0] if rest else 1
+    link_fd, listener_fd, *_format = map(int, os.environ.pop(PREDECESSOR).split(","))
     listener = socket.socket(fileno=listener_fd)
     with socket.socket(fileno=link_fd) as link:
         try:
-            link.sendall(_READY % min(offered_format, FORMAT))
+            link.sendall(_READY % FORMAT)
             legacy = _take(link)
         except (OSError, EOFError) as error:
             log.warning(

@@ -5,7 +5,7 @@ import time
 
 from gateway import cancellation
 from gateway.base.session import Session
-from gateway.errors import CopygateError, UnsupportedError
+from gateway.errors import CopygateError
 from gateway.health import devices, failed_units, health
 from gateway.health.status import Status
 from gateway.proto.cluster_pb2 import ClusterStatusRequest, ClusterStatusResponse
@@ -21,7 +21,7 @@ _LATE, _FAILED = "backup_late", "backup_failed"
 
 
 def daily_report(session: Session) -> DailyReport:
-    """Needs the role admin or monitor. With an MDS of an earlier release, the day is one gap."""
+    """Needs the role admin or monitor."""
     return _gather(session, _timeline(session), health.status(session))[0]
 
 
@@ -42,10 +42,7 @@ def gather_settled(session: Session) -> tuple[DailyReport, list[Fault]]:
 
 
 def _timeline(session: Session) -> GetTimelineResponse:
-    try:
-        return session.call(GetTimelineRequest())
-    except UnsupportedError:  # for CurveBS, the status fails too
-        return GetTimelineResponse(now_s=int(time.time()))
+    return session.call(GetTimelineRequest())
 
 
 def _gather(

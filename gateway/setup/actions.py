@@ -18,7 +18,7 @@ from typing import Any
 from gateway import cancellation
 from gateway.api import join
 from gateway.api.copysets import Copysets
-from gateway.api.pools import Pools, check_servers_know_grants
+from gateway.api.pools import Pools
 from gateway.api.security import MACHINE_ROLES, Security
 from gateway.api.users import Users
 from gateway.base import token as token_text
@@ -244,15 +244,9 @@ class Actions:
         request = SetPoolReplicasRequest(pool="default", replicas=wanted, ahead=True)
         as_admin(lambda admin: admin.call(request))
 
-    def check_versions(self) -> None:
-        """A server of an earlier release would take the witness for a metadata server."""
-        with session("token", "admin") as admin:
-            check_servers_know_grants(admin)
-
     def pair_replicas(self) -> None:
         """As raise_replicas(), for two data machines."""
         request = SetPoolReplicasRequest(pool="default", replicas=2, min_replicas=1, ahead=True)
-        as_admin(check_servers_know_grants)
         as_admin(lambda admin: admin.call(request))
 
     def replicate(self) -> None:

@@ -144,8 +144,6 @@ class _Planner(Draft):
             if serves:
                 cluster = replace(others, servers=(*others.servers, own))
                 checks.check_new_server(cluster, status, facts)
-                if machine.is_witness and not machine.replaces:
-                    self.add("check the versions of the servers", Actions.check_versions)
                 self.save_machine(machine)
                 instead = f", in place of {machine.replaces}" if machine.replaces else ""
                 role = (

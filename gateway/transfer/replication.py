@@ -33,7 +33,6 @@ from gateway.errors import (
     FencedError,
     InvalidArgumentError,
     NotFoundError,
-    UnsupportedError,
 )
 from gateway.proto.cluster_pb2 import SetBlockSizeRequest
 from gateway.transfer.steps import Step, Steps
@@ -41,7 +40,7 @@ from gateway.unfinished import PART as PART  # noqa: PLC0414
 from gateway.unfinished import REPLICAS, REPLICATION
 from gateway.volume_rules import Operation
 from gateway.volumes import namespace, permission, rewriting, scanning, snapshots
-from gateway.volumes.names import BLOCK_SIZE_4KN, MARK, block_size_warning, torn_warning
+from gateway.volumes.names import MARK, torn_warning
 from gateway.volumes.writing import open_for_writing
 lazy from gateway.client.mds import Volume as VolumeRecord
 lazy from gateway.mds.volumes.schedule import expired
@@ -212,11 +211,7 @@ class Transfer:
         )
         if size in (0, namespace.get(target, self._replica).block_size):
             return
-        try:
-            target.call(SetBlockSizeRequest(fileName=self._replica, block_size=size))
-        except UnsupportedError:
-            if size == BLOCK_SIZE_4KN and self._notice is not None:
-                self._notice(block_size_warning(self._replica))
+        target.call(SetBlockSizeRequest(fileName=self._replica, block_size=size))
 
     def _states(self) -> tuple[dict[str, Snapshot], dict[str, Snapshot]]:
         source, target = self._source.session, self._target.session

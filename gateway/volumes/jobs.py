@@ -77,7 +77,7 @@ class JobLog:
                 accepted[path] = self._session.call(request).uuid
             except OperationCancelledError:
                 raise
-            except UnsupportedError:  # CurveBS, or an earlier release
+            except UnsupportedError:  # CurveBS
                 self._is_unsupported = True
                 break
             except NotFoundError:  # the job itself reports that

@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Creates, changes and removes volumes that are linked to Ceph RBD images."""
 
-import contextlib
 import shlex
 import time
 
@@ -13,7 +12,6 @@ from gateway.errors import (
     CopygateError,
     ExistsError,
     InvalidArgumentError,
-    NotFoundError,
     OperationCancelledError,
 )
 from gateway.proto import nameserver2_pb2 as ns
@@ -40,8 +38,7 @@ def link(session: Session, path: str, image: str, user: str | None, *, replace: 
         return Volume.of(session.call(request).fileInfo)
     if _identity(old) != _identity(request.link):
         state, _ = rbd.inspect(old)
-        request.removed = state == rbd.REMOVED
-        _check_replacement(path, old, request.link, replace=replace, is_gone=request.removed)
+        _check_replacement(path, old, request.link, replace=replace, is_gone=state == rbd.REMOVED)
         is_abandoned = state in (rbd.REMOVED, rbd.TRASHED)
     elif replace and old.user != request.link.user:
         is_abandoned = True  # the image stays, and its next writer fences the last one
@@ -112,15 +109,12 @@ def delete(
     if permanent:
         request.permanent = True
     try:
-        response = session.call(request)
+        session.call(request)
     except CopygateError as error:
         if error.context.get("code") != "kCommonFileDeleteError":
             raise
         is_fenced = _fence(session, path, volume, force=force)
-        response = session.call(request)
-    if permanent and not response.permanent:  # an earlier release
-        with contextlib.suppress(NotFoundError):
-            namespace.purge(session, path, volume.id)
+        session.call(request)
     return is_fenced
 
 

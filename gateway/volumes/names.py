@@ -6,7 +6,6 @@ from collections.abc import Iterable
 from gateway.base.loop import wait
 lazy from gateway.client.mds import MdsClient
 
-BLOCK_SIZE_4KN = 4096
 MARK = "@"
 """Separates the name of a snapshot from that of its volume."""
 SNAPSHOTS_OF = 20
@@ -21,14 +20,6 @@ def volume_path(name: str) -> str:
 def listed[T](values: Iterable[T]) -> tuple[T, ...]:
     """The values of a list argument. A string is one value, not a sequence of letters."""
     return (values,) if isinstance(values, str) else tuple(values)  # type: ignore[return-value]
-
-
-def block_size_warning(path: str) -> str:
-    """For a copy of a 4Kn volume on a server that cannot store block sizes."""
-    return (
-        f"the metadata server cannot record that {path} has blocks of {BLOCK_SIZE_4KN} bytes; "
-        "upgrade it, or give --4kn when you export this volume or a copy of it"
-    )
 
 
 def torn_warning(snapshot: str) -> str:

@@ -8,7 +8,7 @@ from functools import partial
 from gateway.base.session import Session
 from gateway.client._capabilities import Capability
 from gateway.client._requests import complete_entry, delete_request, list_request, purge_request
-from gateway.errors import InvalidArgumentError, NotFoundError, UnsupportedError
+from gateway.errors import InvalidArgumentError, NotFoundError
 from gateway.records import Volume
 from gateway.rpc.curvebs import RECYCLE_BIN
 from gateway.volume_rules import Operation
@@ -73,7 +73,7 @@ def walk(
 
 
 def clients(session: Session, name: str, *, writers: bool = False) -> list[str]:
-    """Who has a volume open. `writers` omits readers, except on CurveBS and an older MDS."""
+    """Who has a volume open. `writers` omits readers, except on CurveBS."""
     return list(session.run(lambda mds: mds.clients(name, writers=writers)))
 
 
@@ -102,19 +102,7 @@ def create_directory(session: Session, name: str) -> Volume:
 
 def clone(session: Session, snapshot: str, name: str, *, pool: str | None = None) -> Volume:
     """Creates a volume with the content of a snapshot, by default in the same pool."""
-    made = session.run(lambda mds: mds.clone(snapshot, name, pool=pool))
-    return in_pool(session, made, name, pool)
-
-
-def in_pool(session: Session, made: Volume, name: str, pool: str | None) -> Volume:
-    """Deletes a new volume again if an MDS of an earlier release has ignored its pool."""
-    if pool and made.pool != pool:
-        destroy(session, name)
-        raise UnsupportedError(
-            f"the metadata server is too old to create this volume in pool {pool}",
-            hint=f"upgrade the metadata server, or use --pool {made.pool}",
-        )
-    return made
+    return session.run(lambda mds: mds.clone(snapshot, name, pool=pool))
 
 
 def rename(session: Session, old: str, new: str, *, own_id: int | None = None) -> None:
@@ -130,11 +118,11 @@ def destroy(
     if not found.is_folder:
         hint = "omit --permanent, or use --owner root"
         session.capabilities.require(Capability.SYSTEM_DIRECTORIES, "delete permanently", hint)
-        permission.check(session, name, Operation.PURGE)  # an earlier release would not refuse
+        permission.check(session, name, Operation.PURGE)  # CurveBS would not refuse
     volume_id = if_id or found.id
     request = delete_request(name, if_id=volume_id, with_snapshots=with_snapshots)
     request.permanent = True
-    if not session.call(request).permanent and not found.is_folder:  # an earlier release
+    if not session.call(request).permanent and not found.is_folder:  # CurveBS
         purge(session, volume_path(name), volume_id)
 
 

@@ -45,7 +45,7 @@ def exporter(session: Session, path: str) -> str:
 
 
 def _check_here(session: Session, path: str, info: ns.FileInfo, operation: Operation) -> None:
-    """For CurveBS and an MDS of an earlier release: applies the table to what a client can see."""
+    """For CurveBS: applies the table to what a client can see."""
     for state, status in volume_rules.refusing(operation):
         reason = volume_rules.recorded_reason(state, path, info, operation)
         if state is State.EXPORTED and (iqn := exporter(session, path)):

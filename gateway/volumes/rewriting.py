@@ -89,7 +89,7 @@ def _end(path: str, epoch: int, source: str = "") -> MarkRollbackRequest:
 def _send(session: Session, request: MarkRollbackRequest, monitor: Monitor) -> MarkRollbackResponse:
     try:
         return monitor.persist(lambda: session.call(request), float(STORE_TIMEOUT))
-    except UnsupportedError:  # CurveBS and early releases have no marks
+    except UnsupportedError:  # CurveBS has no marks
         return MarkRollbackResponse()
 
 

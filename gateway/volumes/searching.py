@@ -47,13 +47,11 @@ def find(
         deleted=deleted, moving=moving, level=level, directories=directories,
     )  # fmt: skip
     page = session.call(request)
-    if (level or directories) and not page.knows_level:
-        raise UnsupportedError("the MDS is too old for this search", hint="upgrade the MDS")
     return [Volume.of(info) for info in page.volumes], page.total
 
 
 def clients(session: Session, paths: Sequence[str]) -> dict[str, Clients]:
-    """By path. Omits what is not a volume, and all volumes of an earlier release's MDS."""
+    """By path. Omits what is not a volume, and all volumes of CurveBS."""
     with contextlib.suppress(UnsupportedError):
         return {
             one.path: Clients(tuple(map(describe_client, one.clients)), tuple(one.initiators))

@@ -74,7 +74,7 @@ def delete(session: Session, name: str, *, if_uuid: str | None = None) -> None:
     """Deletes "volume@name", but with `if_uuid` only that snapshot."""
     if if_uuid is None:
         session.run(lambda mds: mds.delete_snapshot(name))
-    else:  # an MDS of an earlier release ignores the UUID in the request
+    else:
         found = find(session, name, if_uuid=if_uuid)
         session.call(delete_snapshot_request(found.path, found.uuid))
 

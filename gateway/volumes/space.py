@@ -31,21 +31,11 @@ def _space(
     except UnsupportedError:
         return None, None
     report = next((report for report in status.pools if report.name == name), None)
-    if report is not None and report.full and in_place:
+    if report is None:  # the pool does not exist
+        return 0, 0
+    if report.full and in_place:
         return report.usable_bytes, 0
-    if report is not None and report.HasField("free_known"):
-        return report.usable_bytes, report.free_bytes if report.free_known else None
-    # The rest is for an MDS of an earlier release.
-    servers = [s for s in status.chunkservers if (s.pool or DEFAULT_POOL) == name]
-    online = [server for server in servers if server.online]
-    # After a start of the MDS, a chunkserver is unstable until it has reported its space.
-    expected = [s for s in servers if s.online or s.state == s.UNSTABLE]
-    is_known = all(server.HasField("space") for server in expected)
-    if report is not None:
-        return report.usable_bytes, report.free_bytes if is_known else None
-    replicas = pool_replicas(session).get(name) or max(1, status.replicas)
-    free = sum(server.space.room_bytes for server in online) // replicas
-    return sum(s.capacity_bytes for s in servers) // replicas, free if is_known else None
+    return report.usable_bytes, report.free_bytes if report.free_known else None
 
 
 def capacity_bytes(session: Session, pool: str | None = None) -> int | None:

@@ -47,7 +47,7 @@ def open_for_writing(
     refuse_read_only(found, path)
     if found.rewrite and not allow_mixed:  # or the next error would recommend a takeover
         permission.check(session, path, Operation.OPEN)
-    # CurveBS and earlier releases do not refuse the opening.
+    # CurveBS does not refuse the opening.
     refuse_in_use(session, path, take_over=take_over)
     try:
         return client.open_volume(

@@ -54,8 +54,6 @@ def _set_cookie(request: Request, login: Login | None) -> Response:
     """Lax lets links from other sites work. No GET changes anything, and Checks guards the rest."""
     site, response = site_of(request), JSONResponse({})
     path = site.settings.prefix or "/"
-    if site.former_cookie in request.cookies:  # its login would return after a logout
-        response.delete_cookie(site.former_cookie, path)
     response.set_cookie(
         site.cookie(),
         (login and login.secret) or "",

@@ -39,8 +39,6 @@ class Site:
         self.settings = settings
         self.attempts = Attempts()
         self.jobs = Jobs()
-        self.former_cookie = _cookie_name(settings.url)
-        """The cookie's name in earlier releases, and with an older MDS."""
         self._cluster_id: int | None = None
         job, backups = settings.backup_job, settings.backups
         self.backups = BackupTarget(job, backups) if job and backups else None
@@ -65,8 +63,6 @@ class Site:
         """Each cluster has its own name, because browsers share cookies between ports."""
         if self._cluster_id is None:
             self.announce()
-        if not self._cluster_id:
-            return self.former_cookie
         return _cookie_name(f"{self._cluster_id} {self.settings.is_https} {self.settings.prefix}")
 
     def cluster_name(self) -> str:
@@ -126,7 +122,7 @@ def _authenticate(
     site = site_of(request)
     secret, cookies = bearer.credentials if bearer else None, request.cookies
     if cookies and not bearer:
-        secret = cookies.get(site.cookie()) or cookies.get(site.former_cookie)
+        secret = cookies.get(site.cookie())
     if not secret or len(secret) > SECRET_MAX:
         raise HttpError(401, "not logged in", LOGIN_HINT)
     with site.attempts.verifying(site.address_of(request), secret):

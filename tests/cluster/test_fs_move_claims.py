@@ -27,7 +27,6 @@ from gateway.fs.report import volume_of
 from gateway.fs.service import moves, systems, tree, volume_claims
 from gateway.health import health
 from gateway.proto import fs_pb2 as pb
-from gateway.rpc.service import Peer
 
 PLACES = {"volume": {"data": None}, "stage": {"stage": "4M"}}
 FOREIGN = "does not match its volume"
@@ -206,16 +205,6 @@ def test_each_command_compares_the_claim_itself(cluster, monkeypatch, place):
         with pytest.raises(FencedError, match=f"{FOREIGN}|has claimed"):
             command()
         assert cluster.a.record().state == pb.FileSystem.READY
-
-    deleting = pb.FileSystem(uuid=cluster.a.record().uuid, state=pb.FileSystem.DELETING)
-    for kind, argument in (
-        ("dump", pb.Dump(id=1)),
-        ("configure", pb.Configure(values=deleting, fields=["state"])),
-    ):
-        restore()
-        earlier_release = pb.Request(file_system="shared", format=1, **{kind: argument})
-        with raises_errno(errno.EROFS):
-            cluster.wait(cluster.a.server._serving[1].answer(kind, earlier_release, Peer()))
 
     restore()
     library.delete("shared", keep_data=True)

@@ -14,9 +14,8 @@ from support.tools import RUN_FOLDER, run
 from support.up import Up
 
 from gateway.base.session import Session
-from gateway.errors import BusyError, ExistsError, UnsupportedError
+from gateway.errors import BusyError, ExistsError
 from gateway.iscsi.export_records import list_exports
-from gateway.mds.client import MdsClient
 
 pytestmark = pytest.mark.skipif(missing() is not None, reason=str(missing()))
 
@@ -178,18 +177,8 @@ def test_failback_keeps_the_block_size_and_refuses_the_old_export(sites, monkeyp
     def replicate(source, destination, **options):
         copygate.Replication(source.session).replicate("a", destination.ready["mds"], **options)
 
-    async def without_method(self, request, **options):
-        if request.DESCRIPTOR.name == "SetBlockSizeRequest":
-            raise UnsupportedError("an earlier release")
-        return await call(self, request, **options)
-
     here, there = sites
     copygate.Exports(here.session).create("a", block_size=4096)
-    call, notices = MdsClient._call, []
-    with monkeypatch.context() as patch:
-        patch.setattr(MdsClient, "_call", without_method)
-        replicate(here, there, notice=notices.append)
-    assert any("--4kn" in notice for notice in notices)
     replicate(here, there)
     copygate.Replication(there.session).promote("a")
     assert exported_block_size(there, "a") == 4096

@@ -103,8 +103,8 @@ class Chunkserver:
         """One heartbeat, and what it asks for."""
         request = cl.HeartbeatRequest(
             chunkserver_id=self.id, uuid=self.uuid, capacity_bytes=1 << 40, used_bytes=5,
-            assignment_revision=self.revision, copysets=[*self._reports()], snapshots=True,
-            installation={"knows_grants": True}, **{"clones": True} | changes,
+            assignment_revision=self.revision, copysets=[*self._reports()],
+            installation={"knows_grants": True}, **changes,
         )  # fmt: skip
         response = await client.heartbeat(request)
         # What has to go first: the copyset may have been assigned again, to another member.

@@ -42,7 +42,6 @@ def witness():
 
 def test_witness_runs_only_etcd_and_gives_the_second_machine_its_replicas():
     names = actions(WITNESS, joined(3, remote(2)))
-    assert names[0] == "check_versions"
     assert names.index("join_etcd") < names.index("pair_replicas") < names.index("replicate")
     facts = witness()
     assert facts.applied.units == (layout.ETCD, layout.FOLLOWER)

@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Passwords and cookies, through the commands and the web server."""
 
-import hashlib
 import json
 import os
 import pty
@@ -108,21 +107,6 @@ def test_forged_requests_neither_log_in_nor_change_a_password(web, secured):
         assert sent.status_code == 403
     _set(web, identity)
     _log_in(web, "fred", status=403, Origin="http://other.example")
-
-
-def test_cookie_of_an_earlier_release_works_until_the_next_login(web):
-    name = "copygate_" + hashlib.sha256(web.url.encode()).hexdigest()[:8]
-    browser = Http(web.url)
-    browser.log_in(web.link())
-    [cookie] = browser.cookies
-    browser.cookies.clear()
-    cookie.name = name
-    browser.cookies.set_cookie(cookie)
-    browser("GET /login")
-    browser.headers["Origin"] = web.url
-    assert browser.log_in(web.link()).ok
-    assert browser.post("/logout").ok
-    browser("GET /login", 401)
 
 
 def test_two_clusters_with_one_url_keep_their_logins(web, stack):

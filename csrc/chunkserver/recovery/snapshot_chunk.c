@@ -195,11 +195,8 @@ static void pulled(struct cg_chunk_pull *pull, int status) {
 // ---- Deciding
 
 // Whether the leader's changes can be applied to the file here.
-static bool can_update(const struct cg_chunk_job *job, uint32_t changed) {
+static bool can_update(const struct cg_chunk_job *job) {
     const struct cg_chunk_pull *pull = &job->pull;
-    if (!job->call.reply.has_prune_sn && changed == blocks_of(job)) {
-        return false; // that is how a leader of 0.6.0 reports a deletion or a prune
-    }
     return pull->info.born == pull->versions.born ||
            (pull->prune.sn != 0 && pull->info.born > pull->versions.born &&
             pull->info.born < CG_SN_UNKNOWN);
@@ -220,7 +217,8 @@ static void changes_came(struct cg_replica_call *call) {
         return;
     }
     int status = cg_replica_status(call);
-    if (status != 0 || call->received < CG_BLOCKMAP_BYTES || call->received % 4 != 0) {
+    if (status != 0 || call->received < CG_BLOCKMAP_BYTES || call->received % 4 != 0 ||
+        !call->reply.has_prune_sn) {
         end(job, status != 0 ? status : -EBADMSG, "requesting a chunk's changes");
         return;
     }
@@ -231,7 +229,7 @@ static void changes_came(struct cg_replica_call *call) {
     if (changed == 0 && pull->prune.sn == 0) {
         end_here(job, job->file.header.sequence, job->file.patched);
     } else {
-        copy(job, can_update(job, changed) ? &job->file : NULL);
+        copy(job, can_update(job) ? &job->file : NULL);
     }
 }
 

@@ -3,9 +3,6 @@
 // Passing everything on to a successor. The state is a list of volumes and a list of connections,
 // in the order of the descriptors; the successor may be of another version: a state that it does
 // not know is refused, and the old server goes on.
-//
-// Format 2 adds to format 1 a volume's number in the open order, a connection's position in that
-// order, and the count of a connection's bitmaps.
 #include <assert.h>
 #include <errno.h>
 #include <stdlib.h>

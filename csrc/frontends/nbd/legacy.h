@@ -16,7 +16,6 @@ enum {
     CONNECTION_GREETED = 1U << 4,
     CONNECTION_NO_ZEROES = 1U << 5,
     CONNECTION_CHOSE = 1U << 6,
-    CONNECTION_BITMAP = 1U << 7, // format 1 only: the connection has one bitmap
     CONNECTION_READ_ONLY = 1U << 8,
     CONNECTION_UNRECORDED = 1U << 9,  // it has no nbd_client
     CONNECTION_UNVERIFIED = 1U << 10, // see nbd_client

@@ -11,7 +11,6 @@
 struct reader {
     const uint8_t *at;
     const uint8_t *end;
-    uint64_t format;
 };
 
 static uint64_t get_number(struct reader *reader) {
@@ -55,7 +54,7 @@ static int read_volume(struct nbd_server *server, struct reader *reader) {
         return -EPROTO;
     }
     session.epoch = get_number(reader);
-    session.number = reader->format >= 2 ? get_number(reader) : 0;
+    session.number = get_number(reader);
     session.writes = (flags & VOLUME_WRITES) != 0;
     session.goes_on = (flags & VOLUME_GOES_ON) != 0;
     session.renumbered = (flags & VOLUME_RENUMBERED) != 0;
@@ -161,8 +160,8 @@ static int read_connection(struct nbd_server *server, struct reader *reader, int
     if (!get_text(reader, name, sizeof(name))) {
         return -EPROTO;
     }
-    uint64_t position = reader->format >= 2 ? get_number(reader) : 0;
-    uint64_t bitmaps = reader->format >= 2 ? get_number(reader) : (flags & CONNECTION_BITMAP) != 0;
+    uint64_t position = get_number(reader);
+    uint64_t bitmaps = get_number(reader);
     struct reader bitmap_names = *reader;
     if (!skip_bitmaps(reader, bitmaps)) {
         return -EPROTO;
@@ -198,8 +197,7 @@ static int read_connection(struct nbd_server *server, struct reader *reader, int
 
 int nbd_server_inherit(struct nbd_server *server, const struct nbd_legacy *legacy) {
     struct reader reader = {.at = legacy->state, .end = legacy->state + legacy->length};
-    reader.format = get_number(&reader);
-    if (reader.format < 1 || reader.format > NBD_LEGACY_FORMAT) {
+    if (get_number(&reader) != NBD_LEGACY_FORMAT) {
         return -EPROTO;
     }
     uint64_t volumes = get_number(&reader);

@@ -53,7 +53,7 @@ struct nbd_server_options {
 // ---- Passing everything on to a successor, a newer version of the program
 
 // Connections between two requests each, and the sessions of their volumes.
-#define NBD_LEGACY_FORMAT 2U // of `state`; a successor must know it, and also reads format 1
+#define NBD_LEGACY_FORMAT 2U // of `state`; a successor must know it
 
 struct nbd_legacy {
     uint8_t *state;

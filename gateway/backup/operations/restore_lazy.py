@@ -20,7 +20,6 @@ from gateway.errors import (
     InvalidArgumentError,
     NotFoundError,
     StorageError,
-    UnsupportedError,
 )
 from gateway.proto.security_pb2 import GetSecurityRequest, SecurityState, UserRecord
 from gateway.records import Volume as VolumeRecord
@@ -29,7 +28,7 @@ from gateway.rpc.resolve import published
 from gateway.security.identity import ANY, Identity, find
 from gateway.unfinished import RESTORE
 from gateway.volumes import namespace
-from gateway.volumes.names import BLOCK_SIZE_4KN, block_size_warning, volume_path
+from gateway.volumes.names import volume_path
 from gateway.volumes.restore_state import SOURCE
 lazy from gateway.backup.layout import Piece, Source
 lazy from gateway.backup.repository import Backup
@@ -103,16 +102,13 @@ def copy_missing(
     ):
         port = UNIX_PORT if bound.is_unix else bound.port
         parent, operation = SOURCE + backup.id, "" if final == path else RESTORE
-        made = session.run(
+        volume = session.run(
             lambda mds: mds.restore_volume(
                 path, backup.size, parent, bound.ip, port,
                 pool=pool, unfinished=operation, block_size=block_size,
             )
         )  # fmt: skip
         server.source_id = session.run(lambda mds: get_parent_id(mds, path))
-        volume = namespace.in_pool(session, made, path, pool)
-        if block_size == BLOCK_SIZE_4KN and not volume.block_size:
-            monitor.notify(block_size_warning(final))
         with (
             session.core() as core,
             core.open_volume(
@@ -157,10 +153,7 @@ async def _connect(session: Session, identity: Identity | None) -> SecurityClien
 
 async def _requires_tls(session: Session) -> bool:
     async with SecurityClient(session.grpc_address, None) as client:
-        try:
-            state = await client.call("GetSecurity", GetSecurityRequest(), SecurityState)
-        except UnsupportedError:  # an earlier release
-            return False
+        state = await client.call("GetSecurity", GetSecurityRequest(), SecurityState)
     return state.HasField("authority") and ANY not in state.allow_plain
 
 

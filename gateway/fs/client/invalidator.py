@@ -21,7 +21,7 @@ import sys
 import threading
 import time
 
-MESSAGE = struct.Struct("=QQqd")  # a running mount of 0.3.0 can start this file after an upgrade
+MESSAGE = struct.Struct("=QQqd")  # a running mount can start this file after an upgrade
 """A serial number, the node, a size to raise it to or one of the next two values, and the monotonic
 time after which that size must not be set. The message is then sent back."""
 DROP_PAGES, RELOAD_SIZE = 0, -1

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from gateway.errors import StorageError
-from gateway.fs.service import staging, systems
+from gateway.fs.service import systems
 from gateway.fs.service.tree import Tree, refusal
 from gateway.mds.store import Space, seal
 from gateway.mds.store.view import ViewTransaction, open_reader
@@ -42,7 +42,7 @@ class Dumps:
     def holds(self, name: str) -> bool:
         return any(dump.file_system == name for dump in self._dumps.values())
 
-    async def serve(self, name: str, request: pb.Dump, caller_format: int = 0) -> pb.Response:
+    async def serve(self, name: str, request: pb.Dump) -> pb.Response:
         if request.step == pb.Dump.BEGIN and request.id not in self._dumps:
             if len(self._dumps) >= DUMPS_MAX:
                 raise refusal(errno.EBUSY, f"{DUMPS_MAX} checks or backups are already running")
@@ -59,8 +59,6 @@ class Dumps:
                     _release(dump)
                     return pb.Response()
                 response = await asyncio.to_thread(self._read, dump, request)
-            for described in response.descriptions:
-                staging.admit(described.file_system, caller_format)
         except OSError:
             await self.serve(name, pb.Dump(step=pb.Dump.END, id=request.id))
             raise

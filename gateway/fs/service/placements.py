@@ -87,11 +87,6 @@ class Placements:
         service = (await self.read(name)).service
         return "" if service == self.service else service
 
-    async def has_others(self) -> bool:
-        """Asks the MDS for `is_shared`."""
-        await self._read_all()
-        return self.is_shared
-
     async def create(self, wanted: pb.FileSystem) -> pb.FileSystem:
         """As `systems.create`, once the name is reserved. Raises AbsentError if it is taken."""
         name, new_uuid = wanted.name, str(uuid.uuid4())

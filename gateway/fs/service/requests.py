@@ -98,8 +98,6 @@ def _opens_volume(kind: str, request: pb.Request) -> bool:
     """Whether the caller may go on to change the volume or the stage."""
     if kind == "open_session":
         return not request.open_session.read_only
-    if kind in ("dump", "configure"):  # commands of earlier releases do not send claim_volume
-        return not request.follows and request.dump.step == pb.Dump.BEGIN
     return kind in ("set_stage", "retire_stage")
 
 
@@ -167,8 +165,6 @@ class Requests:
     async def _redirect(self, request: pb.Request, error: systems.AbsentError) -> pb.Response:
         if other := await self._placements.elsewhere(request.file_system):
             where = f"the file system {request.file_system} is on the metadata service {other}"
-            if not request.follows:
-                raise refusal(errno.ENOSYS, f"{where}; upgrade Copygate on this machine")
             return pb.Response(condition=pb.Response.ELSEWHERE, message=where)
         if isinstance(error, systems.MovingError):
             raise postponement(str(error.strerror))
@@ -264,8 +260,6 @@ class Requests:
 
     async def _without_session(self, kind: str, request: pb.Request, argument: Any) -> pb.Response:
         name, response = request.file_system, pb.Response()
-        if kind in ("dump", "configure") and not request.format:  # it would delete without a claim
-            await self._store.run(lambda txn: ownership.admit(systems.find(txn, name)))
         if kind == "restore":
             await self._store.run(lambda txn: ownership.require_claims(systems.find(txn, name)))
             async with self._leases.changing_any(name):
@@ -289,7 +283,7 @@ class Requests:
         elif kind == "get_work":
             response = await self._work(request)
         elif kind == "dump":
-            response = await self._dumps.serve(name, argument, request.format)
+            response = await self._dumps.serve(name, argument)
         else:
             response = await self._about_placement(kind, request, argument)
         return response
@@ -341,9 +335,6 @@ class Requests:
 
         if not self._access.admits(peer):
             return pb.Response(condition=pb.Response.DENIED, message="the caller has no identity")
-        if not request.follows and await self._placements.has_others():
-            reason = "the cluster has several file metadata services"
-            raise refusal(errno.ENOSYS, f"{reason}; upgrade Copygate on this machine")
         response = pb.Response()
         for described in await self._store.run(read):
             if await self._access.right(peer, described.file_system.name):
@@ -358,8 +349,6 @@ def _transaction(
     describes = request.HasField("describe")
     system = systems.find(txn, request.file_system, to_describe=describes)
     tree = Tree(txn, system, request.now_ns, request.session)
-    if not describes:
-        staging.admit(tree.system, request.format)
     kind = request.WhichOneof("operation")
     if kind == "configure" and "damage" in (fields := request.configure.fields):
         incomplete.record_check(tree, request.losses, is_deep="all_damage" in fields)

@@ -248,8 +248,6 @@ class Server:
             if self.residence
             else home.of_directory(self._settings.data)
         )
-        if self._settings.service != FS_DEFAULT:
-            await witness.patiently(self.reporter.require_names)
         await witness.begin(here, replace=self._settings.replace, accept=accept)
         placements = Placements(self._cluster, store, witness, sessions)
         await witness.patiently(partial(placements.begin, accept=accept is not None))
@@ -298,7 +296,7 @@ class Server:
     async def _descriptions(self) -> Sequence[pb.Description] | None:
         if self._serving is None:
             return None
-        request = pb.Request(list_file_systems=pb.Empty(), follows=True)
+        request = pb.Request(list_file_systems=pb.Empty())
         return (await self._serving[1].answer("list_file_systems", request, Peer())).descriptions
 
 

@@ -128,7 +128,6 @@ class Sessions:
             tree = Tree(txn, systems.find(txn, name))
             if tree.system.state != pb.FileSystem.READY:
                 raise refusal(errno.EBUSY, f"the file system {name} is incomplete or being deleted")
-            staging.admit(tree.system, caller_format)
             if not record.read_only:
                 ownership.admit(tree.system)
             if tree.get(Space.FS_SESSIONS, u64(record.id)) is None:

@@ -25,15 +25,6 @@ FENCE = b"fs-stage/"
 Space.FILES, so each file system with a stage has one there, with this prefix."""
 
 
-def admit(system: pb.FileSystem, caller_format: int) -> None:
-    """Refuses a caller that would look for staged slices among the objects."""
-    if system.stage_id and caller_format < layout.FORMAT:
-        raise refusal(
-            errno.ENOSYS,
-            f"the file system {system.name} stages its writes; upgrade Copygate on this machine",
-        )
-
-
 def is_foreign(txn: Transaction) -> bool:
     """Whether the store has the volumes of a cluster's metadata server."""
     return any(not key.startswith(b"fs-") for key, _ in txn.scan(Space.FILES, limit=1))
@@ -49,11 +40,6 @@ def configure(tree: Tree, request: pb.SetStage) -> pb.Response:
             raise refusal(errno.EINVAL, "only data in S3 or a directory can be staged")
         if system.stage_id or request.id == system.former_stage_id:
             raise refusal(errno.EBUSY, "another command has changed the stage; try again")
-        if old := [one.client for one in _sessions(tree) if one.format < layout.FORMAT]:
-            raise refusal(
-                errno.EBUSY,
-                f"a mount of an earlier release is at {', '.join(old[:4])}; unmount it first",
-            )
         system.stage_id = request.id
         put_fence(tree)
     system.stage_bytes = request.bytes

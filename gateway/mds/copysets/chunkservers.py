@@ -163,8 +163,7 @@ def _note(
     record.port = request.port
     record.data_directory = request.data_directory
     record.capacity_bytes = request.capacity_bytes
-    if record.knows_grants != request.knows_grants:
-        record.knows_grants = request.knows_grants
+    record.knows_grants = True
     if request.zone:
         record.zone = request.zone
     if request.server:

@@ -50,10 +50,6 @@ class Presence:
     """Since when replicas of it have taken no part any more."""
     since_ms: int = 0
     """It has not been silent for long since then."""
-    snapshots: bool = True
-    """It keeps what they need: it is of no version before them."""
-    clones: bool = True
-    """It tells which blocks they lack."""
     epoch_revision: int = 0
     """Up to there all its copysets have the epochs (volumes/epochs.py)."""
     installation: Installation | None = None
@@ -263,14 +259,6 @@ class Liveness:
                 while any(self.seen[i] is presence for i, presence in before.items()):
                     self._news.clear()
                     await self._news.wait()
-
-    def without_snapshots(self, now_ms: int) -> list[int]:
-        """Chunkservers that would write over what a snapshot needs."""
-        return [i for i, p in self.seen.items() if not p.snapshots and self.is_online(i, now_ms)]
-
-    def without_clones(self, now_ms: int) -> list[int]:
-        """Chunkservers that would show zeros where a clone lacks data."""
-        return [i for i, p in self.seen.items() if not p.clones and self.is_online(i, now_ms)]
 
     def is_online(self, chunkserver_id: int, now_ms: int) -> bool:
         if chunkserver_id not in self.seen:

@@ -76,10 +76,8 @@ def change(
     return previous
 
 
-def change_minimum(
-    txn: Transaction, request: pools_pb2.SetPoolReplicasRequest, table: CopysetTable
-) -> int:
-    """Follows change(). Returns the minimum. Refuses INVALID_ARGUMENT and FAILED_PRECONDITION."""
+def change_minimum(txn: Transaction, request: pools_pb2.SetPoolReplicasRequest) -> int:
+    """Follows change(). Returns the minimum. Refuses INVALID_ARGUMENT."""
     record = pool.find(txn, request.pool)
     assert record is not None  # noqa: S101 - change() has found it
     if not request.HasField("min_replicas"):
@@ -92,15 +90,7 @@ def change_minimum(
             f"with {record.replicas} replicas, the minimum of pool {name} can only be "
             f"{' or '.join(map(str, allowed))}, not {wanted}",
         )
-    alone, held = (record.replicas, wanted) == (2, 1), table.held()
-    own = (s for s in table.servers.values() if changes.pool_of(s) == record.logical_pool_id)
-    old = [s.id for s in own if not s.knows_grants and (held.get(s.id) or not s.retiring)]
-    if alone and old:
-        raise ClusterRefusalError(
-            "FAILED_PRECONDITION",
-            f"chunkserver {old[0]} is too old for a minimum of 1 replica, or has not run since its "
-            "upgrade; upgrade and restart it",
-        )
+    alone = (record.replicas, wanted) == (2, 1)
     if alone != record.continues_alone:
         record.continues_alone, record.has_grants = alone, True
         pool.put(txn, record)

@@ -26,8 +26,6 @@ class Call:
     liveness: Liveness
     choose: Callable[[int], Usable | None]
     promises: holes.Promises
-    without_clones: Callable[[], list[int]]
-    """Chunkservers of a version that knows no clones."""
 
     def caller(self, request: Any) -> rules.Caller:
         return rules.authenticate(

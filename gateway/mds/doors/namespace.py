@@ -287,17 +287,7 @@ def _schedule_snapshots(
     return ns.ScheduleSnapshotsResponse(statusCode=ns.kOK)
 
 
-def _refuse_clones(call: Call) -> None:
-    if outdated := call.without_clones():
-        raise RefusalError(
-            ns.kNotSupported,
-            f"chunkserver {outdated[0]} runs a version that does not support clones; upgrade all "
-            "chunkservers first",
-        )
-
-
 def _clone_file(txn: Transaction, call: Call, request: ns.CloneFileRequest) -> ns.CloneFileResponse:
-    _refuse_clones(call)
     caller, now_us = call.caller(request), call.clock.date_us
     info = clones.make(
         txn, caller, request.fileName, request.newFileName, now_us, pool=request.poolset
@@ -340,7 +330,6 @@ def _set_clone_file_status(
 def _restore_file(
     txn: Transaction, call: Call, request: ns.RestoreFileRequest
 ) -> ns.RestoreFileResponse:
-    _refuse_clones(call)
     source = st.SourceRecord(
         name=request.source, length=request.fileLength, ip=request.ip, port=request.port
     )
@@ -445,7 +434,6 @@ def _handler(context: Context, name: str) -> Handler:
                 context.liveness,
                 context.choose,
                 context.promises,
-                lambda: context.liveness.without_clones(context.now_ms()),
             )
             return function(txn, call, request)
 

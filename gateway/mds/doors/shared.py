@@ -33,7 +33,6 @@ class Shared:
             context.store.run,
             context.caller,
             context.clock,
-            unable=lambda: context.liveness.without_snapshots(context.now_ms()),
             epochs_told=context.epochs_told,
         )
         self.groups = Groups(context.store.run, context.caller, self.snapshots)

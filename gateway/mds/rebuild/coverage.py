@@ -42,7 +42,6 @@ class _Copy:
     """When the chunkserver began to report without a break."""
     heard_ms: int
     revision: int = 0
-    is_supported: bool = False
 
 
 class Coverage:
@@ -63,15 +62,9 @@ class Coverage:
         if now_ms - copy.heard_ms > 2 * LAG_MS:
             copy.since_ms = now_ms
         copy.heard_ms, copy.revision = now_ms, request.descriptions.described
-        copy.is_supported |= request.HasField("descriptions")
-
-    def note_call(self, chunkserver_id: int) -> None:
-        """A chunkserver that asks for descriptions supports them, even if it has stored none."""
-        if copy := self._copies.get(chunkserver_id):
-            copy.is_supported = True
 
     def forget(self, chunkserver_id: int) -> None:
-        """The chunkserver starts, perhaps with another version."""
+        """The chunkserver starts."""
         self._copies.pop(chunkserver_id, None)
 
     def report(
@@ -83,12 +76,7 @@ class Coverage:
             if server.disk_error or not server.copysets:
                 continue
             copy = self._copies.get(server.id)
-            if copy is None or now_ms - copy.since_ms < LAG_MS:
-                current.add(server.zone)
-            elif not copy.is_supported:
-                report.unsupported.extend([server.id] * server.online)
-                continue
-            elif copy.revision >= self._due:
+            if copy is None or now_ms - copy.since_ms < LAG_MS or copy.revision >= self._due:
                 current.add(server.zone)
             elif server.online:
                 report.behind.append(server.id)

@@ -62,15 +62,13 @@ def file_services_not_ready(services: Iterable[FileServiceStatus]) -> Iterator[s
     """An open service would keep working, and give every caller access to all files."""
     for service in services:
         report, reason = service.report, ""
-        if service.earlier_version and not report.address.startswith("unix:"):
-            reason = "it runs an earlier version, which does not report whether it is open"
-        elif report.open:
+        if report.open:
             reason = "it is open: it serves TCP without an identity"
         elif report.plain:
             reason = NO_IDENTITY
         if reason and (service.online or service.needed):
             yield sec.NotReady(kind="fs", name=report.address, reason=reason)
-        elif service.unknown and not service.earlier_version:
+        elif service.unknown:
             yield sec.NotReady(kind="fs", name=report.address, reason=NOT_HEARD, unknown=True)
 
 

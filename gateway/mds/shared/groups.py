@@ -91,7 +91,6 @@ class Groups:
             for key in keys:
                 file_id = int.from_bytes(key, "big")
                 try:
-                    self._snapshots.refuse_unable()
                     await self._take_due(key)
                 except (RefusalError, TryAgainError, DamagedRecordError) as error:
                     missed[file_id] = str(error)

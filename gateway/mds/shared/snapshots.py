@@ -56,11 +56,9 @@ class Snapshots:
         caller_of: Callable[[Any], Caller],
         clock: Callable[[], leases.Clock],
         *,
-        unable: Callable[[], list[int]],
         epochs_told: Callable[[set[int]], int],
     ) -> None:
         self._run = run
-        self._unable = unable
         self._epochs_told = epochs_told
         self._caller_of = caller_of
         self._clock = clock
@@ -190,8 +188,7 @@ class Snapshots:
                 await wait_among(self._volume(info.id).waits, wait_s)
 
     def deadline(self, request: ns.CreateSnapShotRequest) -> float:
-        """Until when to wait for those who write the volume. As refuse_unable."""
-        self.refuse_unable()
+        """Until when to wait for those who write the volume."""
         return now_s() + min(request.waitMs, WAIT_MAX_MS) / 1000
 
     def hold(self, files: Iterable[int], hold: int) -> None:
@@ -228,15 +225,6 @@ class Snapshots:
         if timeout_s <= 0 or self._closed:
             return False
         return await wait_among(self._volume(file_id).waits, timeout_s)
-
-    def refuse_unable(self) -> None:
-        """Refuses (kNotSupported) if snapshots cannot be taken now."""
-        if unable := self._unable():
-            raise RefusalError(
-                ns.kNotSupported,
-                f"chunkserver {unable[0]} runs a version that does not support snapshots and "
-                "would overwrite their data; upgrade all chunkservers first",
-            )
 
     def _note(self, file_id: int) -> None:
         self._changed.add(file_id)

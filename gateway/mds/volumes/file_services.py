@@ -123,12 +123,5 @@ class FileServices:
             report = FileServiceReport(
                 name=name, address=addresses[name], metrics=leader.metrics, open=leader.open
             )
-            found.append(
-                FileServiceStatus(
-                    report=report,
-                    needed=True,
-                    unknown=is_early or not leader.mark,
-                    earlier_version=not leader.mark,
-                )
-            )
+            found.append(FileServiceStatus(report=report, needed=True, unknown=is_early))
         return sorted(found, key=lambda one: (one.report.name, one.report.address))

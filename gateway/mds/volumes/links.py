@@ -80,8 +80,6 @@ def _replace(
             f"rbd:{link.name} cannot replace rbd:{info.link.name}, because only one of them is a "
             "read-only snapshot; link it under another name",
         )
-    if not request.removed and linked.key(info.link) != linked.key(link):
-        _refuse_unstoppable_readers(txn, found)
     linked.forget(txn, info)
     info.rewrites += 1
     info.link.CopyFrom(link)
@@ -92,18 +90,6 @@ def _replace(
     epochs.raise_epoch(txn, info)
     txn.put(Space.LINKS, linked.key(link), u64(info.id))
     return info
-
-
-def _refuse_unstoppable_readers(txn: Transaction, found: tree.Found) -> None:
-    """Release 0.3 reads a linked image without a lease, and so would continue with the old one."""
-    for session in leases.of_file(txn, found.info.id):
-        if session.process.version.startswith("0.3.") and not (session.epoch or session.closed):
-            raise RefusalError(
-                ns.kNotSupported,
-                f"a client of release {session.process.version} at {session.client} has not closed "
-                f"{found.path} and may still read rbd:{found.info.link.name}; stop it, or if it "
-                "has crashed, wait a day or remove that image with `rbd rm`",
-            )
 
 
 def _check_link(link: ns.RbdLink) -> None:

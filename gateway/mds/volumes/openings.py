@@ -92,7 +92,7 @@ def evict(
     if request.HasField("allowsMixed"):
         # The reply can be lost, so the session lasts until the client closes it.
         return ns.ReFreshSessionResponse(statusCode=ns.kEpochTooOld, sessionID=request.sessionID)
-    # Clients of earlier releases read without a lease, and stop only for a deleted volume.
+    # libcurve reads without a lease, and stops only for a deleted volume.
     if session is not None:
         leases.end(txn, session)
     return ns.ReFreshSessionResponse(statusCode=ns.kFileNotExists, sessionID=request.sessionID)

@@ -134,13 +134,6 @@ async def test_new_leaders_claim_no_health_before_they_have_heard(service):
     assert (await service.status()).healthy
 
 
-async def test_earlier_versions_are_warnings(service):
-    await service.mount(1, None)
-    for status in await service.status(), status_of(mounts=1):
-        assert status.healthy
-        assert "too old" in status.warnings[0]
-
-
 async def test_scoped_user_sees_only_its_file_systems(service):
     await service.mount(1, DENIED)
     assert not (await service.status("/filesystems/a")).healthy

@@ -48,11 +48,12 @@ def test_service_that_never_reports_is_a_fault_only_with_file_systems():
     assert mds.verdict(None) == ([], False, False)
 
 
-def test_earlier_version_is_no_fault_but_may_be_open():
-    mds = Mds()
+def test_registration_of_an_earlier_release_is_a_fault_until_the_service_reports():
+    mds, leader = Mds(), Registration(addresses=["a:1"])
     mds.now_ms += SILENCE_MS
-    assert mds.verdict(Registration(addresses=["a:1"])) == (["unknown"], False, True)
-    assert mds.verdict(Registration(addresses=["unix:/a"])) == (["unknown"], False, False)
+    assert mds.verdict(leader) == (["offline"], True, False)
+    mds.hear("a:1", leads=True)
+    assert mds.verdict(leader) == (["leads"], False, False)
 
 
 def test_each_named_service_needs_its_own_leader():

@@ -180,8 +180,6 @@ async def test_older_releases_are_refused_for_as_long_as_a_slice_may_be_staged(s
             return txn.count(Space.FILES) == 1 and not staging.is_foreign(txn)
 
         records = Staged(txn)
-        with raises_errno(errno.ENOSYS):
-            staging.admit(records.described.file_system, 0)
         number = records.create(b"file")
         records.set_stage(0)
         for step in (
@@ -196,15 +194,11 @@ async def test_older_releases_are_refused_for_as_long_as_a_slice_may_be_staged(s
         records.collect()
         records.run(staging.retire)
         assert not is_fenced()
-        staging.admit(records.described.file_system, 0)
 
         with raises_errno(errno.EBUSY):
             records.set_stage(CHUNK)  # that volume is being deleted
         with raises_errno(errno.EINVAL):
             records.write(number, 0, 1)
-        records.set_session(pb.Session(id=2, client="old"))
-        with raises_errno(errno.EBUSY):
-            records.set_stage(CHUNK, 8)
 
     await run_checks(store, checks)
 

@@ -5,7 +5,7 @@ import pytest
 from gateway.proto.export_pb2 import GatewayReport
 from gateway.proto.iscsi_pb2 import ExportLun, ExportRecord
 
-from gateway.errors import ConfigError, ExistsError, InvalidArgumentError, UnavailableError
+from gateway.errors import ExistsError, InvalidArgumentError, UnavailableError
 from gateway.health import condition, paths
 from gateway.iscsi import discovery, floating, records
 from gateway.iscsi.vrrp.keepalived import MISSING
@@ -17,8 +17,7 @@ def report(number, address=None, problem=""):
     found = GatewayReport(gateway=f"g{number}")
     ip, _, bits = (address or f"10.0.0.{number}/24").partition("/")
     found.addresses.add(ip=ip, interface="eth0", prefix_bits=int(bits))
-    if problem is not None:
-        found.floating.problem = problem
+    found.floating.problem = problem
     return found
 
 
@@ -78,11 +77,6 @@ def test_prefix_must_be_that_of_the_gateways(address):
 def test_without_keepalived_the_error_says_what_to_install():
     with pytest.raises(UnavailableError, match="apt install keepalived"):
         choose([report(1, problem=MISSING)])
-
-
-def test_gateway_of_an_earlier_release_is_refused():
-    with pytest.raises(ConfigError, match="g2 or the MDS is of a release"):
-        choose([report(1), report(2, problem=None)])
 
 
 def test_gateway_that_is_down_keeps_its_place_and_a_moved_one_gets_its_new_address():

@@ -213,8 +213,6 @@ def heartbeat(number: int = 1, chunkserver_id: int = 1, **changes: Any) -> cl.He
         "uuid": str(uuid.UUID(int=number)),
         "capacity_bytes": 100 * GIB,
         "used_bytes": 5,
-        "snapshots": True,
-        "clones": True,
         "installation": {"knows_grants": True},
     }
     return cl.HeartbeatRequest(**(fields | changes))

@@ -139,8 +139,6 @@ async def test_export_is_a_fault_unless_a_gateway_is_active(cluster, mds, monkey
         ("active", {"serving": False, "reason": "in use", "open_portals": 0}, "not served"),
         ("unavailable", {"serving": False, "reason": "LUN 1 cannot be served"}, "not served"),
         (None, {"serving": False, "reason": "tgtd does not respond"}, "not served"),
-        (None, {"open_portals": None}, "ok"),  # a gateway of an earlier release
-        (None, {"open_portals": None, "serving": False}, "not served"),
         ("active", {"iqn": IQN + "2"}, "not served"),
     ],
 )
@@ -208,7 +206,7 @@ async def test_killed_gateway_is_not_active_beside_its_successor(cluster, mds):
     assert await summary(mds) == "path lost"
     listed = await call(mds, lambda s: Exports(s, mds.config.store.parent).list())
     assert [g.luns[0].state for g in listed.exports[0].gateways] == ["fenced", "active"]
-    await report(mds, "g1", None, open_portals=None)  # an earlier release, on standby
+    await report(mds, "g1", "standby")
     assert await summary(mds) == "ok"
     await report(mds, "g2", "active", stopped=True)
     assert await summary(mds) == "not served"

@@ -223,12 +223,6 @@ async def test_a_clone_takes_a_snapshot_and_a_new_name(mds, family):
         await mds.client.clone("/disk@monday", "/disk")
 
 
-async def test_none_is_made_while_a_chunkserver_is_of_a_version_before_them(mds, beat, family):
-    await mds.client.heartbeat(beat(clones=None))
-    with pytest.raises(InvalidArgumentError, match=r"chunkserver 1 .*upgrade all chunkservers"):
-        await mds.client.clone("/disk@monday", "/copy")
-
-
 async def test_curvebs_tools_make_a_volume_and_say_how_far_they_are(mds):
     create = ns.CreateCloneFileRequest(
         fileName="/copy", fileType=ns.INODE_PAGEFILE, fileLength=10 * GIB, seq=4,

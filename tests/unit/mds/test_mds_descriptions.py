@@ -583,11 +583,6 @@ async def test_status_warns_of_descriptions_that_stay_behind(mds, trio, beat):
     await trio[1].start()
     await trio[1].catch_up()
     assert re.match("the volume descriptions on chunkserver 3 ", await warnings_after(5))
-    for holder in trio[1:]:  # they start again, with a version that has no descriptions
-        await holder.stop()
-        await mds.add_chunkserver(holder.number, zone=f"z{holder.number}")
-        holder.copy._file.mark = None
-    assert re.fullmatch("chunkserver 2, 3 will .* upgraded", await warnings_after(45))
 
 
 async def test_revocations_survive_but_a_copy_grants_nothing(mds, add, tmp_path):

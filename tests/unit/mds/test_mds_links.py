@@ -143,11 +143,10 @@ async def test_name_follows_the_image_and_stays_printable(mds, update):
         assert (await mds.client.info("v")).link.name == shown
 
 
-async def replace(mds, seen, *, removed=False, **changes):
+async def replace(mds, seen, **changes):
     request = ns.CreateLinkRequest(
         fileName="v", link=IMAGE | changes, length=2 * GIB, fileId=seen.id, replaces=seen.link
     )
-    request.removed = removed
     return (await mds.client.call(request)).fileInfo
 
 
@@ -180,18 +179,6 @@ async def test_client_of_a_replaced_image_never_returns(mds, update, *, mixed):
     await link(mds, "old")
     with pytest.raises(ExistsError):
         await link(mds, "again", imageId="new")
-
-
-async def test_reader_that_needs_no_lease_prevents_a_replacement(mds):
-    await link(mds)
-    await mds.client.call(
-        ns.OpenFileRequest(fileName="v", links=True, process={"version": "0.3.0"})
-    )
-    mds.clock.move(3600)
-    seen = await mds.client.info("v")
-    with pytest.raises(InvalidArgumentError, match="rbd rm"):
-        await replace(mds, seen, imageId="new")
-    assert (await replace(mds, seen, removed=True, imageId="new")).link.imageId == "new"
 
 
 async def test_damaged_index_is_rebuilt(mds):

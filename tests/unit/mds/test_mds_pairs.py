@@ -2,15 +2,13 @@
 """Two data machines, of which either continues alone with a grant (decision 109)."""
 
 import asyncio
-from types import SimpleNamespace as Fake
 
 import pytest
 from gateway.proto.pools_pb2 import SetPoolReplicasRequest
 from support.disk_model import GIB, Model
 from support.pair_model import PairModel
 
-from gateway.api.pools import Pools
-from gateway.errors import BusyError, CopygateError, InvalidArgumentError
+from gateway.errors import CopygateError, InvalidArgumentError
 from gateway.health import switch_off
 from gateway.health.switch_off import Survey
 from gateway.mds.store import backup
@@ -317,16 +315,6 @@ async def test_pool_of_two_replicas_needs_both_unless_it_is_told_otherwise(pair)
     await pair.switch("node2", on=False)
     await pair.settle()
     assert pair.serving_machines() == {None}
-
-
-@pytest.mark.parametrize(
-    ("state", "words"), [("follows", "is too old"), ("away", "may be too old")]
-)
-def test_mode_is_refused_with_an_older_or_silent_metadata_server(state, words):
-    daemons = [Fake(kind="mds", installation=Fake(knows_grants=knows)) for knows in (True, False)]
-    client = Fake(servers=lambda: {"a": "leads", "b": state}, daemons=lambda: daemons)
-    with pytest.raises(BusyError, match=words):
-        Pools(Fake(run=lambda call: call(client))).set_replicas("default", 2, min_replicas=1)
 
 
 async def test_minimum_of_one_needs_two_replicas(mds):

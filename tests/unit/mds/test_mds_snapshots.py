@@ -103,16 +103,6 @@ async def test_a_snapshot_takes_the_volume_s_number_and_the_volume_the_next_one(
     assert then.uuid not in (now.uuid, b"")
 
 
-async def test_none_is_taken_while_a_chunkserver_is_of_a_version_before_them(mds, beat):
-    await mds.add_chunkserver()
-    await mds.client.create_volume("/disk", GIB)
-    await mds.client.heartbeat(beat(snapshots=None))
-    with pytest.raises(InvalidArgumentError, match=r"chunkserver 1 .*upgrade all chunkservers"):
-        await mds.client.create_snapshot("/disk@monday")
-    await mds.client.heartbeat(beat())
-    await mds.client.create_snapshot("/disk@monday")
-
-
 async def test_a_snapshot_is_done_when_its_volume_s_writer_says_the_new_number(mds):
     await mds.client.create_volume("/disk", GIB)
     writer = await opened(mds)

@@ -9,7 +9,7 @@ import pytest_asyncio
 from gateway.proto.timeline_pb2 import GetTimelineRequest
 
 from gateway.base.session import Session
-from gateway.errors import CopygateError, NoSpaceError, UnsupportedError
+from gateway.errors import CopygateError, NoSpaceError
 from gateway.health import faults, health, reachability
 from gateway.health.filesystems import FileSystemHealth, StoreProblem
 from gateway.mds import recorder, timeline
@@ -178,23 +178,6 @@ async def test_load_is_counted_once_and_late_backup_is_listed(cluster, mds):
     assert (load.peak_iops, load.read_latency_us) == (100, 1000)
     assert (report.backups.late, len(report.backups.problems)) == (1, 1)
     assert as_text(wording.daily(report)).count("the backup of /v") == 1
-
-
-async def test_day_of_an_earlier_mds_is_one_gap_with_the_current_faults(cluster, mds, monkeypatch):
-    def earlier(session, request, current=Session._call, **options):
-        if isinstance(request, GetTimelineRequest):
-            raise UnsupportedError("an earlier release")
-        response = current(session, request, **options)
-        if isinstance(request, cl.ClusterStatusRequest):
-            response.ClearField("conditions")
-        return response
-
-    monkeypatch.setattr(Session, "_call", earlier)
-    report = await call(mds)
-    assert (report.backups, report.load) == (None, None)
-    assert wording.daily(report).title.count("healthy now, no record of 24 h") == 1
-    report = await after(mds, cluster, 10, without=[3])
-    assert {(f.began, f.ended, f.duration_s) for f in report.faults} == {(None, None, None)}
 
 
 @pytest_asyncio.fixture

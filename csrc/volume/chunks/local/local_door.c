@@ -127,23 +127,19 @@ static const void *map_file(int fd, size_t length) {
 static bool map_parts(struct local_map *map, int header_fd, int slots_fd) {
     map->header = map_file(header_fd, sizeof(struct cg_local_header));
     const struct cg_local_header *header = map->header;
-    if (header == NULL || header->magic != CG_LOCAL_MAGIC ||
-        (header->version != CG_LOCAL_VERSION && header->version != CG_LOCAL_UNSTAMPED) ||
-        header->slot_size != sizeof(struct cg_local_slot) ||
+    if (header == NULL || header->magic != CG_LOCAL_MAGIC || header->version != CG_LOCAL_VERSION ||
+        header->has_load == 0 || header->slot_size != sizeof(struct cg_local_slot) ||
         header->slot_count > CG_LOCAL_SLOTS_MAX || header->lease_count != CG_LOCAL_LEASES) {
         return false;
     }
     map->length = (size_t)header->slot_count * sizeof(struct cg_local_slot) +
-                  CG_LOCAL_LEASES * sizeof(struct cg_local_lease) +
-                  (header->has_load != 0 ? sizeof(struct cg_local_load) : 0);
+                  CG_LOCAL_LEASES * sizeof(struct cg_local_lease) + sizeof(struct cg_local_load);
     map->slots = map_file(slots_fd, map->length);
     if (map->slots == NULL) {
         return false;
     }
     map->leases = (const struct cg_local_lease *)(map->slots + header->slot_count);
-    if (header->has_load != 0) {
-        map->load = (const struct cg_local_load *)(map->leases + CG_LOCAL_LEASES);
-    }
+    map->load = (const struct cg_local_load *)(map->leases + CG_LOCAL_LEASES);
     return true;
 }
 
@@ -210,7 +206,7 @@ static void install_chunk(struct cg_local_door *door, const struct local_questio
     chunk->door = door;
     chunk->map = map;
     chunk->slot = &map->slots[answer->slot];
-    chunk->file_stamp = map->header->version == CG_LOCAL_UNSTAMPED ? 0 : answer->file_stamp;
+    chunk->file_stamp = answer->file_stamp;
     chunk->fd = fd;
     atomic_fetch_add(&open_files, 1);
     unsigned place = place_for(reader, chunk->key);

@@ -68,8 +68,7 @@ bool cg_local_seems_cached(const struct cg_local_pending *pending) {
 
 bool cg_local_contended(const struct cg_local_pending *pending) {
     const struct cg_local_load *load = pending->chunk->map->load;
-    return load != NULL &&
-           atomic_load(&load->file_id) != atomic_load(&pending->chunk->slot->file_id) &&
+    return atomic_load(&load->file_id) != atomic_load(&pending->chunk->slot->file_id) &&
            cg_boottime_ns() < atomic_load(&load->until_ns);
 }
 

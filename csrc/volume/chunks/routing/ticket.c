@@ -45,12 +45,9 @@ static void on_presented(struct cg_rpc_call *call) {
     presentation->in_flight = false;
     copygate_PresentTicketResponse m = copygate_PresentTicketResponse_init_zero;
     pb_istream_t stream = pb_istream_from_buffer(call->reply, call->reply_length);
-    // A server of an earlier release, in a cluster that is being secured, needs no ticket.
-    bool accepted = call->status == -EREMOTEIO &&
-                    (call->error_code == CG_RPC_ENOSERVICE || call->error_code == CG_RPC_ENOMETHOD);
-    if (call->status == 0 && pb_decode(&stream, copygate_PresentTicketResponse_fields, &m)) {
-        accepted = m.result == copygate_PresentTicketResponse_Result_ACCEPTED;
-    }
+    bool accepted = call->status == 0 &&
+                    pb_decode(&stream, copygate_PresentTicketResponse_fields, &m) &&
+                    m.result == copygate_PresentTicketResponse_Result_ACCEPTED;
     // Otherwise the requests behind it are refused, and they ask for a new ticket.
     if (accepted) {
         presentation->accepted_on = cg_channel_generation(presentation->server->channel);
