@@ -11,7 +11,7 @@ from gateway.setup import layout
 from gateway.setup.actions import Actions
 from gateway.setup.model import Cluster, Facts, Machine, Remote, Server
 from gateway.setup.settings import are_lost, with_settings
-from gateway.setup.step import P, Step
+from gateway.setup.step import Step
 
 
 class Draft:
@@ -39,7 +39,7 @@ class Draft:
             raise unreachable()
         return remote, remote.status
 
-    def add(
+    def add[**P](
         self,
         text: str,
         action: Callable[Concatenate[Actions, P], None],
