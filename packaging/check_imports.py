@@ -2,7 +2,7 @@
 """Checks what the import-linter contracts in pyproject.toml cannot: `make lint` runs it.
 
 No modules, Cython's included, import each other in a cycle at run time, not even inside functions.
-The library leaves the process alone.
+The library leaves the process alone. No code takes an error for a missing file.
 """
 
 import ast
@@ -19,6 +19,8 @@ NOT_IN_LIBRARY = {"print", "sys.argv", "sys.exit", "signal.signal", "os.nice", "
 # This released module defines two functions that change the process. Only commands call them.
 FOR_COMMANDS = "gateway.backup.streams"
 NOT_IN_LIBRARY |= {"end_at_once", "yield_processor"}
+# nbdkit's plugins cannot import gateway.filestat, and the `entry` of a listing is no Path.
+HIDES_ERRORS = re.compile(r"(?<!\bentry)\.(exists|is_dir|is_file|is_symlink)\(\)")
 CYTHON_IMPORT = re.compile(r"^\s*(?:from ([\w.]+) import|import ([\w.]+))", re.MULTILINE)
 
 
@@ -59,6 +61,9 @@ def check(root: Path) -> list[str]:
     wrong, graph = [], {}
     for module, path in paths.items():
         text = path.read_text()
+        if path.name != "plugin.py":
+            hiding = HIDES_ERRORS.findall(text)
+            wrong += [f"{path} uses Path.{name}: use gateway.filestat" for name in hiding]
         if path.suffix == ".pyx":
             graph[module] = {a or b for a, b in CYTHON_IMPORT.findall(text)}
         else:

@@ -10,7 +10,7 @@ from pathlib import Path
 lazy from collections.abc import Sequence
 lazy from threading import Event
 
-from gateway import cancellation
+from gateway import cancellation, filestat
 from gateway.api.backup_restoring import STREAMS, STREAMS_MAX, Restoring, check_start
 from gateway.client._capabilities import Capability
 from gateway.errors import (
@@ -239,7 +239,9 @@ def _has_cluster(session: Session) -> bool:
     """Whether it names or has found an MDS. A Unix socket that does not exist is none."""
     named = ",".join(filter(None, (session.given_mds, session.mds_grpc)))
     endpoints = (parse_endpoint(text.strip()) for text in named.split(",") if text)
-    return any(not endpoint.is_unix or Path(endpoint.path).exists() for endpoint in endpoints)
+    return any(
+        not endpoint.is_unix or filestat.exists(Path(endpoint.path)) for endpoint in endpoints
+    )
 
 
 def _seconds(period: int | str) -> int:

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, replace
 from importlib import metadata
 from pathlib import Path
 
+from gateway import filestat
 from gateway.base.results import NOT_IN_JSON
 from gateway.daemon.child import package_folder
 from gateway.errors import ConfigError, ExistsError, NotFoundError, UnsupportedError
@@ -75,7 +76,7 @@ def _files() -> Iterator[tuple[str, str, str]]:
     """The name, destination and text of each file."""
     package = package_folder()
     share = package / "share"
-    if not share.is_dir():
+    if not filestat.is_dir(share):
         raise UnsupportedError(
             "the Debian packages have already installed these files",
             hint="to list them, run `dpkg -L copygate libcopygate-dev`",
@@ -150,7 +151,7 @@ def _write(file: SystemFile) -> SystemFile:
         return replace(file, state="kept")
     path = Path(file.path)
     for directory in reversed(path.parents):
-        if not directory.is_dir():
+        if not filestat.is_dir(directory):
             directory.mkdir()
             directory.chmod(0o755)  # the services' user must enter it, whatever the umask
     part = path.with_name(f".{path.name}.part")

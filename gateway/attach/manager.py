@@ -15,6 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
+from gateway import filestat
 from gateway.attach import launch, supervisor
 from gateway.attach.device import Device, Way, devices, find
 from gateway.attach.kernel import Kernel, take_name
@@ -198,7 +199,7 @@ def _start_serving(request: Request, command: launch.Command, monitor: Monitor) 
 
 def await_link(device: Device) -> None:
     """Returns when udev has named it, or immediately where udev does not run."""
-    if not UDEV_SOCKET.exists():
+    if not filestat.exists(UDEV_SOCKET):
         return
     deadline = time.monotonic() + LINK_TIMEOUT_S
     while not device.is_named and time.monotonic() < deadline:

@@ -13,6 +13,7 @@ import time
 from enum import IntEnum
 from pathlib import Path
 
+from gateway import filestat
 from gateway.attach.device import BLOCK_SIZE, need_root
 from gateway.attach.ublk_server import DEPTH, IO_MAX, control
 from gateway.errors import BusyError, CopygateError, UnavailableError
@@ -98,9 +99,9 @@ class Driver:
     def __init__(self) -> None:
         need_root()
         check_kernel(platform.release())
-        if not Path("/dev/ublk-control").exists():
+        if not filestat.exists(Path("/dev/ublk-control")):
             subprocess.run(["modprobe", "ublk_drv"], check=False, capture_output=True)
-        if not Path("/dev/ublk-control").exists():
+        if not filestat.exists(Path("/dev/ublk-control")):
             raise UnavailableError(
                 "this kernel has no ublk driver",
                 hint="run `modprobe ublk_drv` to see the cause, or use --by nbd",

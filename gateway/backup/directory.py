@@ -13,6 +13,7 @@ from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
+from gateway import filestat
 from gateway.backup.names import is_id, is_ours
 from gateway.backup.store import Found, full_error, missing_error
 from gateway.errors import AccessError, InvalidArgumentError, NotFoundError, StorageError
@@ -41,9 +42,9 @@ class Directory:
                 hint="choose a directory outside /tmp and /var/tmp",
             )
         with self._explained("create the directory" if create else "read", "."):
-            if root.is_dir():
+            if filestat.is_dir(root):
                 return
-            if root.exists() and not root.is_dir():
+            if filestat.exists(root) and not filestat.is_dir(root):
                 raise InvalidArgumentError(
                     "the backup target is not a directory", context={"target": url}
                 )
@@ -79,7 +80,7 @@ class Directory:
 
     def has(self, name: str) -> bool:
         with self._explained("check for an object", name):
-            return (self._root / name).is_file()
+            return filestat.is_file(self._root / name)
 
     def list(self, prefix: str) -> Iterator[Found]:
         with self._explained("list", prefix):
@@ -217,8 +218,8 @@ def _rename_first(part: Path, path: Path) -> bool:
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX)
         except OSError:
-            return path.exists()
-        if not path.exists():
+            return filestat.exists(path)
+        if not filestat.exists(path):
             part.rename(path)
         return True
     finally:

@@ -4,6 +4,7 @@
 import re
 from pathlib import Path
 
+from gateway import filestat
 from gateway.errors import InvalidArgumentError
 
 S3 = "s3://"
@@ -47,8 +48,12 @@ def parse_directory(url: str) -> Path:
 def _is_remote(url: str, first: str) -> bool:
     """Recognizes HOST:PATH as scp does, and also USER@HOST and the names of SMB shares."""
     if share := re.match(r"//([^/]+)", url):
-        return not Path("/", share[1]).is_dir()
-    return ":" in first or first.startswith("\\") or ("@" in first and not Path(first).is_dir())
+        return not filestat.is_dir(Path("/", share[1]))
+    return (
+        ":" in first
+        or first.startswith("\\")
+        or ("@" in first and not filestat.is_dir(Path(first)))
+    )
 
 
 def _check_characters(url: str) -> None:

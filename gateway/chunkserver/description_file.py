@@ -13,6 +13,7 @@ import threading
 from collections.abc import Iterator
 from pathlib import Path
 
+from gateway import filestat
 from gateway.chunkserver.files import sync_folder
 from gateway.mds.store import Space
 from gateway.mds.store.seal import seal, unseal
@@ -42,7 +43,7 @@ class DescriptionFile:
 
     def load(self) -> None:
         """Reads the mark, if the file exists."""
-        if self._path.exists():
+        if filestat.exists(self._path):
             with self._opened() as db:
                 row = db.execute("SELECT value FROM records WHERE name = ?", (MARK,)).fetchone()
                 if row is not None:

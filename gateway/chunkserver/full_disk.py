@@ -6,6 +6,7 @@ import logging
 from collections.abc import Callable
 from pathlib import Path
 
+from gateway import filestat
 from gateway.chunkserver import identity
 from gateway.daemon.backoff import Backoff
 from gateway.errors import NoSpaceError
@@ -26,7 +27,7 @@ async def with_space[T](folder: Path, step: Callable[[], T]) -> T:
         try:
             return await asyncio.to_thread(step)
         except NoSpaceError as error:
-            if not (folder / identity.FILE).exists():
+            if not filestat.exists(folder / identity.FILE):
                 raise
             if not told:
                 log.warning("the disk is full, waiting for free space: %s", error.message)

@@ -15,6 +15,7 @@ from pathlib import Path
 
 from google.protobuf.message import DecodeError
 
+from gateway import filestat
 from gateway.chunkserver.files import lacks_space, replace
 from gateway.errors import NoSpaceError, StorageError
 from gateway.proto import cluster_pb2 as cl
@@ -80,7 +81,7 @@ class Identity:
             number = self._written + 1
             slot = encode(number, record)
             try:
-                if self._path.exists():
+                if filestat.exists(self._path):
                     _overwrite(self._path, slot, number % 2 * SLOT)
                 else:
                     replace(self._path, slot + slot)

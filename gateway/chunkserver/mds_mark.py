@@ -10,6 +10,7 @@ from pathlib import Path
 
 from google.protobuf.message import DecodeError
 
+from gateway import filestat
 from gateway.chunkserver.files import lacks_space, replace
 from gateway.mds.volumes.layout import number_of
 from gateway.proto import cluster_pb2 as cl
@@ -75,7 +76,7 @@ class MdsMark:
         try:
             replace(self._path, _encode(data))
         except OSError as error:
-            if not lacks_space(error) or not self._path.exists():
+            if not lacks_space(error) or not filestat.exists(self._path):
                 raise
             # In the space that it has. Should the power go meanwhile: the others know it, too.
             with self._path.open("r+b", buffering=0) as file:

@@ -9,6 +9,7 @@ import shutil
 import uuid
 from pathlib import Path
 
+from gateway import filestat
 from gateway.chunkserver.files import replace, sync_folder
 from gateway.chunkserver.identity import FILE, Identity, encode
 from gateway.daemon import audit
@@ -24,7 +25,7 @@ KEPT = {"lock", "lost+found", MARK}
 def disk_of(folder: Path) -> str:
     """The uuid of the disk that the folder is, or was when this was interrupted. Raises
     InvalidArgumentError for a folder that is no chunkserver's."""
-    if (folder / MARK).exists():
+    if filestat.exists(folder / MARK):
         return Identity(folder, MARK).record.replaces
     try:
         data = (folder / FORMAT).read_bytes()
@@ -40,7 +41,7 @@ def disk_of(folder: Path) -> str:
 
 def check_whole(folder: Path) -> None:
     """Raises ConfigError for a folder that is on its way to become an empty one."""
-    if (folder / MARK).exists():
+    if filestat.exists(folder / MARK):
         raise ConfigError(
             "`copygate rejoin` was interrupted while it was emptying the data directory",
             context={"folder": folder},
@@ -58,7 +59,7 @@ def empty(folder: Path, *, replaces: str | None) -> None:
     for entry in folder.iterdir():
         if entry.name in KEPT or entry.name.startswith(audit.FILE_NAME):
             continue
-        if entry.is_dir() and not entry.is_symlink():
+        if filestat.is_dir(entry) and not filestat.is_symlink(entry):
             shutil.rmtree(entry)
         else:
             entry.unlink()

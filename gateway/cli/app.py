@@ -108,7 +108,7 @@ def pairs(rows: Iterable[tuple[str, object]]) -> None:
         click.echo(f"{name + ':':<{width + 1}} {value}")
 
 
-class SizeType(click.ParamType):  # type: ignore[type-arg]  # generic from click 8.4 on
+class SizeType(click.ParamType[int]):
     """A size in bytes, written 4096, 512M, 10G or 1TiB: powers of two."""
 
     name = "size"
@@ -127,7 +127,7 @@ class SizeType(click.ParamType):  # type: ignore[type-arg]  # generic from click
 SIZE = SizeType()
 
 
-class VolumeType(click.ParamType):  # type: ignore[type-arg]  # generic from click 8.4 on
+class VolumeType(click.ParamType[str]):
     """A volume's name, or behind it and an @ that of a snapshot. The shell completes those that
     there are."""
 
@@ -145,7 +145,7 @@ SNAPSHOT = VolumeType("snapshot")
 FILE_SYSTEM = VolumeType("file system")
 
 
-class PeriodType(click.ParamType):  # type: ignore[type-arg]  # generic from click 8.4 on
+class PeriodType(click.ParamType[int]):
     """A time such as 12h, as seconds."""
 
     name = "period"
@@ -164,7 +164,7 @@ class PeriodType(click.ParamType):  # type: ignore[type-arg]  # generic from cli
 PERIOD = PeriodType()
 
 
-class TimeoutType(click.ParamType):  # type: ignore[type-arg]  # generic from click 8.4 on
+class TimeoutType(click.ParamType[str]):
     """How long requests wait for the store: seconds or "forever", as our plugins take it."""
 
     name = "timeout"

@@ -13,7 +13,7 @@ lazy from gateway.api.copysets import Copysets
 Copyset = tuple[int, int]
 
 
-class CopysetType(click.ParamType):  # type: ignore[type-arg]  # generic from click 8.4 on
+class CopysetType(click.ParamType[Copyset]):
     """A copyset, written POOL-NUMBER as `copygate status` does."""
 
     name = "copyset"

@@ -18,7 +18,7 @@ lazy from gateway.fs.manage import Place
 Command = Callable[..., Any]
 
 
-class OrNone(click.ParamType):  # type: ignore[type-arg]  # generic from click 8.4 on
+class OrNone(click.ParamType[int]):
     """A number of another type, or "none" for 0."""
 
     def __init__(self, inner: Any) -> None:

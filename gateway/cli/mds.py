@@ -8,6 +8,7 @@ lazy from collections.abc import Sequence
 
 import click
 
+from gateway import filestat
 from gateway.cli import etcd_options
 from gateway.cli.app import PERIOD, App, pass_app, setup_log
 from gateway.cli.daemons import GROUP, METRICS, REACHED, REMOTE_HELP, REPLICAS, metrics_endpoint
@@ -207,10 +208,10 @@ def backup(ctx: click.Context, app: App, *, target: Path, keep: int | None) -> i
     the chunkservers, but not the users, the certificate authority or the metadata of file systems.
     The backups contain the authority's key and the secrets of iSCSI exports.
     """
-    if keep is not None and not target.is_dir():
+    if keep is not None and not filestat.is_dir(target):
         raise click.UsageError(f"--keep needs a directory, but {target} is not one", ctx)
     folder, prefix = _needed(ctx), _group_of(ctx).params["etcd_prefix"]
-    steps = metadata.backups_beside(folder, target, keep) if target.is_dir() else {}
+    steps = metadata.backups_beside(folder, target, keep) if filestat.is_dir(target) else {}
     if not steps or directory.has_had_store(folder, target):
         own = partial(directory.back_up, folder, target, keep=keep, etcd=_etcd(ctx), prefix=prefix)
         steps = {folder: own, **steps}

@@ -5,6 +5,7 @@ import contextlib
 import os
 from pathlib import Path
 
+from gateway import filestat
 from gateway.csi import arguments, filesystems, mounts
 from gateway.csi.arguments import Mode, require
 from gateway.csi.catalog import ID_MAX, Catalog
@@ -107,7 +108,7 @@ class Node:
             raise PreconditionError(f"the mount at {target} is not known as one of this volume")
         mounts.unmount(target)
         with contextlib.suppress(FileNotFoundError):
-            if target.is_file() and not target.stat().st_size:
+            if filestat.is_file(target) and not target.stat().st_size:
                 target.unlink()
             else:
                 target.rmdir()

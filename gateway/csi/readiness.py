@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+from gateway import filestat
 from gateway.base.session import Session
 from gateway.csi.status import message_of
 from gateway.errors import CopygateError, InvalidArgumentError, UnavailableError
@@ -20,7 +21,9 @@ RETRY_S = 2.0
 
 def withdraw(file: Path) -> None:
     """Removes the file of an earlier run."""
-    if not file.parent.is_dir() or (file.exists() and (not file.is_file() or file.stat().st_size)):
+    if not filestat.is_dir(file.parent) or (
+        filestat.exists(file) and (not filestat.is_file(file) or file.stat().st_size)
+    ):
         raise InvalidArgumentError(
             f"{file} cannot be the --ready-file", hint="name a new file in an existing directory"
         )

@@ -13,6 +13,7 @@ import sys
 import threading
 from pathlib import Path
 
+from gateway import filestat
 from gateway.base.session import Session
 from gateway.csi import mounts, readiness, server, shared
 from gateway.csi.programs import run
@@ -106,7 +107,7 @@ class Mounts:
             cache_bytes=0,
             metrics=None,
         )
-        if not Path("/dev/fuse").exists():
+        if not filestat.exists(Path("/dev/fuse")):
             run("modprobe", "fuse")
         if not mountpoints.prepare(options):
             self._end(options.path)

@@ -4,6 +4,7 @@
 import hashlib
 from pathlib import Path
 
+from gateway import filestat
 from gateway.proto.csi_records_pb2 import StagedRecord
 
 
@@ -20,7 +21,7 @@ class StagedVolumes:
             return None
 
     def all(self) -> list[StagedRecord]:
-        files = sorted(self._directory.glob("*.volume"))
+        files = filestat.matching(self._directory, "*.volume")
         return [StagedRecord.FromString(file.read_bytes()) for file in files]
 
     def put(self, record: StagedRecord) -> None:

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import quote
 
+from gateway import filestat
 from gateway.errors import ConfigError, UnavailableError
 from gateway.security.directory import SERVICE_USER
 from gateway.security.identity import replace_file
@@ -71,7 +72,7 @@ def prepare(data: Path) -> Path:
     UnavailableError.
     """
     record, real, present = record_of(data), data.resolve(), mounts()
-    recorded = Path(record.read_text().removesuffix("\n")) if record.exists() else Path("/")
+    recorded = Path(record.read_text().removesuffix("\n")) if filestat.exists(record) else Path("/")
     missing = {recorded, mount_of(real, mounts(fstab=True)).target}
     for target in sorted(missing - {Path("/"), *(one.target for one in present)}):
         command = ["systemctl", "start", "--no-block", mount_unit(target)]
@@ -80,7 +81,7 @@ def prepare(data: Path) -> Path:
             f"the disk of {data} is not mounted at {target}",
             hint=f"mount it, and list it in /etc/fstab; if the data has moved, delete {record}",
         )
-    if (real.parent / STORE_FILE).is_file() and not (real / STORE_FILE).exists():
+    if filestat.is_file(real.parent / STORE_FILE) and not filestat.exists(real / STORE_FILE):
         raise ConfigError(
             f"{data} would be a new, empty store inside the store {data.parent}",
             hint=f"to serve the existing chunks, set DATA={data.parent} in the unit's .env file "
@@ -118,6 +119,6 @@ def give_to_service(directory: Path) -> None:
 
 def _make_parents(path: Path) -> None:
     for directory in reversed(path.parents):
-        if not directory.is_dir():
+        if not filestat.is_dir(directory):
             directory.mkdir(exist_ok=True)
             directory.chmod(0o755)  # whatever the umask

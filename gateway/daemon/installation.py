@@ -7,6 +7,7 @@ import socket
 import sys
 from pathlib import Path
 
+from gateway import filestat
 from gateway.daemon.child import package_folder
 from gateway.proto.daemons_pb2 import Installation
 
@@ -37,7 +38,7 @@ class Installed:
 
     def installed_s(self) -> float:
         """When the present files were installed, in seconds since 1970."""
-        linked_s = self._current.lstat().st_ctime if self._current.is_symlink() else 0
+        linked_s = self._current.lstat().st_ctime if filestat.is_symlink(self._current) else 0
         return max(linked_s, (self._current / _MARKER).stat().st_ctime)
 
 

@@ -19,6 +19,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
+from gateway import filestat
 from gateway.errors import InvalidArgumentError
 from gateway.rpc.endpoint import Endpoint, parse_endpoint
 
@@ -103,7 +104,7 @@ def had_other_former(bases: Iterable[Path], about: About) -> bool:
     """Whether a run directory remembers another cluster at the former address."""
     for base in bases:
         with contextlib.suppress(OSError):
-            if (base / f"{NOT_FORMER}{about.cluster}").exists():
+            if filestat.exists(base / f"{NOT_FORMER}{about.cluster}"):
                 return True
             if (base / FORMER).read_text().strip() != about.cluster:
                 return True

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
+from gateway import filestat
 from gateway.daemon.folder import exclusive
 from gateway.errors import ExistsError, InvalidArgumentError, NotFoundError
 from gateway.fs.service.server import COPY, STORE, Settings
@@ -21,11 +22,11 @@ def backups_beside(
     """For each service next to the MDS's data directory, a call that backs it up into `target`.
     The call fails for a service of which only backups are left."""
     found: dict[Path, Callable[[], directory.Saved]] = {}
-    for folder in sorted(mds.absolute().parent.glob("fs*")):
+    for folder in filestat.matching(mds.absolute().parent, "fs*"):
         if _DIRECTORY.fullmatch(folder.name) and _may_have_store(folder):
             names = backup.Names(STORE, COPY, f"{folder.name}-")
             found[folder] = partial(directory.back_up, folder, target, keep=keep, names=names)
-    for file in sorted(target.glob("fs-*????????T??????Z.sqlite")):
+    for file in filestat.matching(target, "fs-*????????T??????Z.sqlite"):
         if (folder := mds.absolute().parent / file.name.rpartition("-")[0]) not in found:
             found[folder] = partial(_report_loss, folder, target)
     return found
@@ -41,7 +42,7 @@ def _report_loss(folder: Path, target: Path) -> directory.Saved:
 
 def _may_have_store(folder: Path) -> bool:
     try:
-        return (folder / STORE).exists() or (folder / COPY).exists()
+        return filestat.exists(folder / STORE) or filestat.exists(folder / COPY)
     except OSError:  # its backup reports that
         return True
 
@@ -56,7 +57,7 @@ def restore(file: Path, settings: Settings) -> None:
             hint="their names begin with fs-",
         )
     with exclusive(settings.data, "the data directory"):
-        if _may_have_store(settings.data) or (settings.data / f"{STORE}-wal").exists():
+        if _may_have_store(settings.data) or filestat.exists(settings.data / f"{STORE}-wal"):
             raise ExistsError(
                 "the data directory already has metadata",
                 context={"folder": settings.data},

@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+from gateway import filestat
 from gateway.base.session import Session
 from gateway.daemon.folder import make_folder
 from gateway.daemon.run_folder import SYSTEM, user_folder, user_socket
@@ -134,7 +135,7 @@ def prepare(options: Options) -> bool:
         _unmount(path, force=True)
     elif found is not None and not found.is_automount:
         raise BusyError(f"{found.source} is mounted at {path}", hint="choose another directory")
-    if not path.is_dir():
+    if not filestat.is_dir(path):
         raise InvalidArgumentError(f"{path} is not a directory", hint="create it with mkdir")
     return False
 
@@ -203,7 +204,7 @@ def _notes(path: Path) -> Iterator[tuple[Path, bool]]:
             except BlockingIOError:
                 yield note, True
             else:
-                if note.exists():  # the process may just have succeeded
+                if filestat.exists(note):  # the process may just have succeeded
                     yield note, False
 
 
@@ -297,7 +298,7 @@ def unmount(path: Path, *, force: bool = False) -> Unmounted:
     deadline = time.monotonic() + EXIT_TIMEOUT_S
     done = _unmount(path, force=force)
     log = _run_path(path) / "log"
-    see = f"see {log}" if log.exists() else "see its log"
+    see = f"see {log}" if filestat.exists(log) else "see its log"
     while running := storing_processes(path):
         if time.monotonic() > deadline:
             raise UnavailableError(

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+from gateway import filestat
 from gateway.images import qcow, qemu, vhdx, vmdk
 from gateway.images.disk import Disk, Range
 from gateway.images.errors import ImageError
@@ -48,7 +49,7 @@ def open_disk(file: File, disk_format: str) -> Iterator[Disk]:
         end = max((e["offset"] + e["length"] for e in stored), default=0)
         if depth == 0:
             _check_layer(file, layer, end)
-        elif Path(layer["filename"]).exists():  # not a URL
+        elif filestat.exists(Path(layer["filename"])):  # not a URL
             with _backing_file(layer["filename"]) as backing:
                 _check_layout(backing, layer["format"])
                 _check_layer(backing, layer, end)
@@ -76,7 +77,7 @@ def _check_layer(file: File, info: dict[str, Any], data_end: int) -> None:
     if info["format"] == RAW:
         return
     data_file = info.get("format-specific", {}).get("data", {}).get("data-file")
-    if data_file and Path(data_file).exists():
+    if data_file and filestat.exists(Path(data_file)):
         with _backing_file(data_file) as data:
             data.require(data_end)
     elif not data_file and info["format"] != "vmdk":  # its offsets are in several files

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO
 
+from gateway import filestat
 from gateway.base.progress import Monitor
 from gateway.errors import NotFoundError
 from gateway.images import archives, compression, containers, formats, qemu
@@ -39,9 +40,9 @@ def check_source(image: Path | IO[bytes]) -> None:
     if not isinstance(image, Path):
         if (descriptor := descriptor_of(image)) is not None and os.isatty(descriptor):
             raise ImageError("cannot read an image from a terminal", hint="redirect standard input")
-    elif not image.exists():
+    elif not filestat.exists(image):
         raise NotFoundError("the image does not exist", context={"image": image})
-    elif image.is_dir():
+    elif filestat.is_dir(image):
         raise ImageError("the image is a directory")
     elif image.is_char_device() or image.is_socket():
         raise ImageError("the image is not a regular file, block device or pipe")

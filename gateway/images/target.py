@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import IO
 
+from gateway import filestat
 from gateway.base.progress import Monitor
 from gateway.errors import BusyError, ExistsError, NoSpaceError, NotFoundError
 from gateway.images import compression, formats, qemu
@@ -53,7 +54,7 @@ def check_target(image: Path | IO[bytes], *, overwrite: bool) -> None:
     mode = _mode(image)
     if mode is None:
         folder = image.resolve().parent
-        if not folder.is_dir():
+        if not filestat.is_dir(folder):
             raise NotFoundError("the image's directory does not exist", context={"folder": folder})
     elif not (overwrite or stat.S_ISFIFO(mode) or image.samefile(os.devnull)):
         raise _exists(image)

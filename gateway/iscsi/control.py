@@ -14,6 +14,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
 from typing import Any
 
+from gateway import filestat
 from gateway.daemon.run_folder import named_folder
 from gateway.errors import (
     DeadlineError,
@@ -52,8 +53,8 @@ def default_folder() -> Path:
 def folder_to_ask(given: Path | None) -> Path:
     """The folder of the gateway to ask: the given one, else ours, else the service's."""
     folder = given or default_folder()
-    if given is None and not named_folder() and not (folder / SOCKET).exists():
-        if SERVICE.exists():
+    if given is None and not named_folder() and not filestat.exists(folder / SOCKET):
+        if filestat.exists(SERVICE):
             return SERVICE
         if os.path.exists(UP_SERVICE / SOCKET):  # noqa: PTH110 - never raises
             return UP_SERVICE

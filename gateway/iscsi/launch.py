@@ -5,6 +5,7 @@ import os
 import shutil
 from pathlib import Path
 
+from gateway import filestat
 from gateway.daemon.child import IO_METRICS, package_folder
 from gateway.errors import ConfigError
 from gateway.iscsi import discovery, handover
@@ -32,15 +33,15 @@ def find_module() -> Path:
     named = os.environ.get("COPYGATE_TGT_MODULE")
     if named:
         path = Path(named).absolute()
-        if not path.is_file():
+        if not filestat.is_file(path):
             raise ConfigError(
                 "COPYGATE_TGT_MODULE does not point to a file", context={"file": named}
             )
         return _loadable(path)
     path = package_folder() / "iscsi" / MODULE
-    if path.is_file():
+    if filestat.is_file(path):
         return _loadable(path.absolute())
-    if (TGTD_MODULES / MODULE).is_file():
+    if filestat.is_file(TGTD_MODULES / MODULE):
         return TGTD_MODULES / MODULE
     raise ConfigError(
         "the backing store module for tgtd is missing",

@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
+from gateway import filestat
 from gateway.errors import BusyError, ConfigError, ExistsError, reason_of
 from gateway.security import identity
 
@@ -43,7 +44,7 @@ def prepare(directory: Path) -> None:
 def _refuse_other_files(directory: Path) -> None:
     """The names are also those of a directory that was set up for qemu or libnbd by hand."""
     for link in (directory / name for name in LINKS):
-        if link.exists() and not (directory / identity.PEM_FILE).exists():
+        if filestat.exists(link) and not filestat.exists(directory / identity.PEM_FILE):
             raise ExistsError(
                 "the directory contains other certificates",
                 context={"file": link},
@@ -116,7 +117,7 @@ def set_aside(former: identity.Identity) -> Path:
 def store_certificate(directory: Path, certificate: bytes, key: bytes) -> None:
     """Replaces the certificate and its key in one step. Raises OSError."""
     for link in (directory / name for name in LINKS):
-        if not link.is_symlink():  # scp turns the links into copies, which would expire
+        if not filestat.is_symlink(link):  # scp turns the links into copies, which would expire
             temporary = link.with_name(f".{link.name}")
             temporary.unlink(missing_ok=True)
             temporary.symlink_to(identity.PEM_FILE)

@@ -15,7 +15,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from gateway import cancellation
+from gateway import cancellation, filestat
 from gateway.api import join
 from gateway.api.copysets import Copysets
 from gateway.api.pools import Pools
@@ -151,7 +151,7 @@ class Actions:
     def dismiss(self, name: str) -> None:
         """The identity is renamed first, so that no later run uses it after its deletion."""
         token, used = state.IDENTITIES["token"], state.IDENTITIES["used token"]
-        if token.exists():
+        if filestat.exists(token):
             token.rename(used)
         own = identity.Identity(used).name
         with session("used token") as admin, contextlib.suppress(AccessError):
@@ -172,7 +172,7 @@ class Actions:
             target.parent.chmod(0o2750)
         elif path.startswith(layout.UNITS):
             target.parent.chmod(0o755)
-        former = target.stat() if target.exists() else None
+        former = target.stat() if filestat.exists(target) else None
         mode = former.st_mode & 0o777 if former else 0o640 if is_secret else 0o644
         identity.replace_file(target.resolve(), text.encode(), mode)
         if former:

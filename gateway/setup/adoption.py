@@ -3,7 +3,7 @@
 
 from pathlib import Path
 
-from gateway import config
+from gateway import config, filestat
 from gateway.base.loop import wait
 from gateway.base.progress import NoticeCallback
 from gateway.daemon.folder import exclusive
@@ -38,7 +38,7 @@ def etcd_of(table: str) -> tuple[EtcdConfig, str]:
 def move_to_etcd(notice: NoticeCallback) -> None:
     """Each file is verified against etcd before it is renamed, so this can be repeated."""
     for table, name in _STORES.items():
-        if not (store := DATA / table / name).exists():
+        if not filestat.exists(store := DATA / table / name):
             continue
         with exclusive(store.parent, "the metadata's directory"):
             wait(migration.to_etcd(store, *etcd_of(table)))

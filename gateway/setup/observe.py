@@ -16,7 +16,7 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 
-from gateway import config
+from gateway import config, filestat
 from gateway.api.copysets import Copysets
 from gateway.api.users import Users
 from gateway.base import token as token_text
@@ -78,7 +78,9 @@ def observe(request: Request, *, asks_cluster: bool = True) -> Facts:
     address = machine.address if machine else request.address or _own_address(request, local.seeds)
     paths = [*request.disks, request.settings.get("backup", {}).get("target", "")]
     paths += [disk.data.removesuffix("/copygate") for disk in (machine.disks if machine else ())]
-    identities = frozenset(n for n, path in state.IDENTITIES.items() if (path / PEM_FILE).exists())
+    identities = frozenset(
+        n for n, path in state.IDENTITIES.items() if filestat.exists(path / PEM_FILE)
+    )
     active = systemd.active_units()
     members = [one.uid for one in cached.servers] if cached else []
     position = members.index(machine.uid) if machine and machine.uid in members else 0
@@ -99,7 +101,7 @@ def observe(request: Request, *, asks_cluster: bool = True) -> Facts:
         config=tables,
         files=files,
         places=dict(places(paths if is_fresh or request != Request() else ())),
-        stores=frozenset(name for name, path in state.STORES.items() if path.exists()),
+        stores=frozenset(name for name, path in state.STORES.items() if filestat.exists(path)),
         active_units=active,
         has_mounts=is_fresh and any(one.kind == "fuse.copygate" for one in data_disk.mounts()),
         busy_ports=frozenset(busy_ports(address) if is_fresh or request.disks else ()),
@@ -128,7 +130,7 @@ def observe_despite_denial() -> Facts:
 
 def configuration() -> Tables:
     """The values as they are written in the file."""
-    if not (path := Path(layout.CONFIG)).exists():
+    if not filestat.exists(path := Path(layout.CONFIG)):
         return {}
     config.load(path)  # for its errors
     return tomllib.loads(read_text(path, "the configuration file"))
@@ -137,8 +139,10 @@ def configuration() -> Tables:
 def _files() -> dict[str, str]:
     found = (path for pattern in (layout.CONFIG, *_FILES) for path in Path("/").glob(pattern[1:]))
     # The units' user could link the file in its own directory to one that only root may read.
-    safe = (path for path in found if not (str(path) == layout.UP_GATEWAY and path.is_symlink()))
-    return {str(path): read_text(path, str(path)) for path in safe if path.is_file()}
+    safe = (
+        path for path in found if not (str(path) == layout.UP_GATEWAY and filestat.is_symlink(path))
+    )
+    return {str(path): read_text(path, str(path)) for path in safe if filestat.is_file(path)}
 
 
 def _shared_file(path: Path, key: str) -> str:
@@ -175,12 +179,12 @@ def places(paths: Sequence[str]) -> Iterator[tuple[str, Place]]:
         return
     present, at_boot = data_disk.mounts(), {one.target for one in data_disk.mounts(fstab=True)}
     for text in paths:
-        if not (path := Path(text)).is_dir():
+        if not filestat.is_dir(path := Path(text)):
             yield text, Place(is_directory=False)
             continue
         mount, data = data_disk.mount_of(path.resolve(), present), path / "copygate"
         is_persistent = mount.target in {Path("/"), *at_boot} or _has_unit(mount.target)
-        has_data = data.exists() and (not data.is_dir() or any(data.iterdir()))
+        has_data = filestat.exists(data) and (not filestat.is_dir(data) or any(data.iterdir()))
         free = shutil.disk_usage(path).free
         place = Place(True, str(mount.target), mount.kind, is_persistent, has_data, free)
         with contextlib.suppress(CopygateError):
@@ -197,7 +201,7 @@ def _has_unit(target: Path) -> bool:
 
 
 def _missing_packages() -> Iterator[str]:
-    if not Path("/usr/bin/etcd").exists():
+    if not filestat.exists(Path("/usr/bin/etcd")):
         yield "etcd-server"
     if importlib.util.find_spec("fastapi") is None:
         yield "copygate[web]"

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from functools import cache, partial
 from pathlib import Path
 
-from gateway import cancellation
+from gateway import cancellation, filestat
 from gateway.api.security import Security
 from gateway.base import token as token_text
 from gateway.base.progress import NoticeCallback, ProgressCallback
@@ -215,7 +215,7 @@ def is_rebuilding() -> bool:
 
 
 def check_system() -> None:
-    if os.geteuid() != 0 or not Path("/run/systemd/system").is_dir():
+    if os.geteuid() != 0 or not filestat.is_dir(Path("/run/systemd/system")):
         raise ConfigError("this command must run as root, on a machine with systemd")
 
 

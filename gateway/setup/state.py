@@ -8,6 +8,7 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any
 
+from gateway import filestat
 from gateway.api import join
 from gateway.base.session import Session
 from gateway.errors import ConfigError, ProtocolError
@@ -124,7 +125,7 @@ def _cluster(data: dict[str, Any]) -> Cluster:
 def session(servers: Sequence[str], *preferred: str) -> Session:
     """With the first of these identities that exists."""
     directories = [IDENTITIES[name] for name in preferred]
-    found = (one for one in directories if (one / identity.PEM_FILE).exists())
+    found = (one for one in directories if filestat.exists(one / identity.PEM_FILE))
     return Session(",".join(servers), identity=str(next(found, directories[-1])))
 
 

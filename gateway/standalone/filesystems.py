@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from functools import partial
 from pathlib import Path
 
+from gateway import filestat
 from gateway.base.session import Session
 from gateway.chunkserver.access import option_of
 from gateway.daemon.child import Launch, Supervisor, relay_log
@@ -43,7 +44,7 @@ class FileService:
         assert self._mds.term is not None  # noqa: S101 - without etcd, it leads from its start
         store, folder = self._mds.term.service.context.store, self._plan.folder / "fs"
         store.listen(Space.ATTRIBUTES, self._on_attributes)
-        if self._plan.fs_listen is not None or folder.exists():
+        if self._plan.fs_listen is not None or filestat.exists(folder):
             self._launch()
         elif FS_DEFAULT in await store.run(registered):
             log.warning(

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from gateway import filestat
 from gateway.chunkserver.access import choose_identity, option_of
 from gateway.daemon.folder import exclusive, make_folder
 from gateway.errors import ConfigError, InvalidArgumentError
@@ -102,10 +103,10 @@ def claim(plan: Plan, named_identity: str | None = None) -> Iterator[Plan]:
     """
     folder = plan.folder.expanduser().absolute()
     if plan.chunkserver is None:
-        plan = replace(plan, chunkserver=not (folder / NO_CHUNKSERVER).exists())
+        plan = replace(plan, chunkserver=not filestat.exists(folder / NO_CHUNKSERVER))
     if not plan.chunkserver:
         _check_no_chunkserver(plan, folder)
-    _check_volumes(plan, is_new=not (folder / "mds").exists())
+    _check_volumes(plan, is_new=not filestat.exists(folder / "mds"))
     identity = _identity(plan, named_identity)
     for option, address in plan.listeners.items():
         parse_listen(address, option, allow_remote=plan.allow_remote or identity is not None)
@@ -125,7 +126,7 @@ def claim(plan: Plan, named_identity: str | None = None) -> Iterator[Plan]:
 
 
 def _check_no_chunkserver(plan: Plan, folder: Path) -> None:
-    if any(path.is_dir() for path in folder.glob("chunkserver*")):
+    if any(filestat.is_dir(path) for path in filestat.matching(folder, "chunkserver*")):
         raise InvalidArgumentError(
             f"--no-chunkserver: {folder} has a chunkserver, whose volumes would be unavailable",
             hint="use --chunkserver, which also serves linked volumes, or another --data",

@@ -11,6 +11,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
+from gateway import filestat
 from gateway.base.session import Session
 from gateway.chunkserver.access import option_of
 from gateway.daemon.child import end_orphan
@@ -150,7 +151,9 @@ async def _start_disks(
 
 async def _own_chunkservers(plan: Plan, mds: MdsServer) -> int:
     """How many chunkservers this data directory has. `copygate pool set` does not change that."""
-    if (plan.folder / "chunkserver").exists() and not (plan.folder / "chunkserver-1").exists():
+    if filestat.exists(plan.folder / "chunkserver") and not filestat.exists(
+        plan.folder / "chunkserver-1"
+    ):
         return 1  # also if recovered metadata does not know how the cluster began
     assert mds.term is not None  # noqa: S101 - without etcd, it leads from its start
     return await mds.term.service.context.store.run(pool.initial_replicas)

@@ -22,6 +22,7 @@ def _problems(root, files):
     [
         ({"core.pyx": "import gateway.a\n", "a.py": "import gateway.core\n"}, "import cycle"),
         ({"api/a.py": "import os\nos.nice(1)\n"}, "uses os.nice"),
+        ({"a.py": "is_new = not store.exists()\n"}, "gateway.filestat"),
         (
             {"a.py": "from gateway import b\n", "b.py": "def f():\n    from gateway.a import x\n"},
             "import cycle",

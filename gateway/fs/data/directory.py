@@ -19,6 +19,7 @@ import weakref
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
+from gateway import filestat
 from gateway.errors import (
     AccessError,
     CopygateError,
@@ -70,7 +71,7 @@ class Directory:
     async def prepare(self) -> None:
         def make() -> None:
             with self._explained("create the directory", "."):
-                if self._path.parent.exists() and not self._path.parent.is_dir():
+                if filestat.exists(self._path.parent) and not filestat.is_dir(self._path.parent):
                     raise InvalidArgumentError(
                         "the data store is not a directory", context={"target": self._system.data}
                     )
@@ -184,7 +185,7 @@ class Directory:
         return descriptor
 
     def _check_parent(self) -> None:
-        if not self._path.parent.is_dir():
+        if not filestat.is_dir(self._path.parent):
             raise NotFoundError(
                 "the data directory does not exist", context={"target": self._system.data}
             )

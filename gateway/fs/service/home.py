@@ -8,6 +8,7 @@ import struct
 from collections.abc import Iterator
 from pathlib import Path
 
+from gateway import filestat
 from gateway.proto import fs_pb2 as pb
 
 MACHINE_ID, SYSTEMD = Path("/etc/machine-id"), Path("/run/systemd/system")
@@ -22,7 +23,7 @@ def of_directory(path: Path) -> pb.Home:
     # The machine ID may change in a container, or if it is mounted for one boot.
     with contextlib.suppress(OSError):
         if (
-            SYSTEMD.is_dir()
+            filestat.is_dir(SYSTEMD)
             and (found := MACHINE_ID.stat()).st_dev == MACHINE_ID.parent.stat().st_dev
         ):
             home.machine = MACHINE_ID.read_text("ascii", "replace").strip()
@@ -57,7 +58,7 @@ def _cards() -> Iterator[str]:
     for interface in INTERFACES.iterdir():
         with contextlib.suppress(OSError):
             is_permanent = (interface / "addr_assign_type").read_text().strip() == "0"
-            if is_permanent and (interface / "device").exists():
+            if is_permanent and filestat.exists(interface / "device"):
                 yield (interface / "address").read_text().strip()
 
 
@@ -65,7 +66,7 @@ def _disk(path: Path) -> str:
     """KIND=VALUE, or "". A cloned disk has another one, which a container can see too."""
     number = path.stat().st_dev
     folder = (DISKS / f"{os.major(number)}:{os.minor(number)}").resolve()
-    whole = folder.parent if (folder / "partition").exists() else folder
+    whole = folder.parent if filestat.exists(folder / "partition") else folder
     for kind in ("dm/uuid", "wwid", "device/wwid", "serial"):
         with contextlib.suppress(OSError):
             if value := (whole / kind).read_text("ascii", "replace").strip():

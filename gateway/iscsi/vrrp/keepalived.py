@@ -14,6 +14,7 @@ from collections.abc import Mapping, Set
 from dataclasses import dataclass
 from pathlib import Path
 
+from gateway import filestat
 from gateway.daemon.child import end_orphan
 from gateway.iscsi import floating
 from gateway.iscsi.vrrp import files, network
@@ -169,7 +170,7 @@ class Keepalived:
         for pidfile in (self._folder / "pid", self._pidfile):
             end_orphan(pidfile, "keepalived")
             pidfile.unlink(missing_ok=True)
-        if self._config.exists():
+        if filestat.exists(self._config):
             for ip in network.remove({*map(ipaddress.ip_address, files.addresses(self._folder))}):
                 log.warning("removed the floating address %s, which keepalived left behind", ip)
             self._config.unlink()

@@ -6,6 +6,7 @@ from dataclasses import replace
 from pathlib import Path
 from uuid import UUID
 
+from gateway import filestat
 from gateway.daemon import local_cluster, run_folder
 from gateway.mds.config import MdsConfig
 from gateway.rpc.endpoint import Endpoint, parse_endpoint
@@ -18,7 +19,7 @@ class Announcer:
         self, config: MdsConfig, data: Sequence[Endpoint], grpc: Sequence[Endpoint]
     ) -> None:
         folders = (Path(one.path).parent for one in data if one.is_unix)
-        self._folder = next((one for one in folders if (one / "data").is_symlink()), None)
+        self._folder = next((one for one in folders if filestat.is_symlink(one / "data")), None)
         self._advertised = [parse_endpoint(config.advertise)] if config.advertise else []
         self._about = local_cluster.About()
         self._written: local_cluster.About | None = None

@@ -13,6 +13,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import NamedTuple
 
+from gateway import filestat
 from gateway.errors import CopygateError, ExistsError, InvalidArgumentError, StorageError
 from gateway.mds.store import Space, origin, seal
 from gateway.mds.store.file import APPLICATION_ID, SCHEMA, sync_folder
@@ -48,7 +49,7 @@ def save(folder: Path, target: Path, names: Names = MDS) -> Path:
     Raises InvalidArgumentError if there is no store, StorageError.
     """
     source = source_of(folder, names)
-    if target.is_dir():
+    if filestat.is_dir(target):
         target /= _next_name(target, names.prefix)
     copy(source, target)
     return target
@@ -57,7 +58,7 @@ def save(folder: Path, target: Path, names: Names = MDS) -> Path:
 def source_of(folder: Path, names: Names = MDS) -> Path:
     """The file that has the metadata of a server's folder. Raises as save() does."""
     source = folder / names.store
-    if not source.is_file() and (folder / names.copy).is_file():
+    if not filestat.is_file(source) and filestat.is_file(folder / names.copy):
         source = folder / names.copy
         with opened(source) as db:
             if not position(db):
@@ -67,7 +68,7 @@ def source_of(folder: Path, names: Names = MDS) -> Path:
                     hint="try again later, or run the command on the machine of another metadata "
                     "server",
                 )
-    if not source.is_file():
+    if not filestat.is_file(source):
         raise InvalidArgumentError(
             "the metadata store does not exist",
             context={"file": source},
@@ -93,7 +94,7 @@ def _name(moment: datetime, prefix: str) -> str:
 
 def dated(folder: Path, prefix: str = PREFIX) -> list[Path]:
     """The backups that have the time as their name, newest first."""
-    return sorted(folder.glob(f"{prefix}????????T??????Z{SUFFIX}"), reverse=True)
+    return filestat.matching(folder, f"{prefix}????????T??????Z{SUFFIX}")[::-1]
 
 
 def prune(
@@ -112,7 +113,7 @@ def restore(backup: Path, folder: Path, *, set_aside: bool = False) -> Path | No
     refused (ExistsError), or renamed with ``set_aside``; returns its new name."""
     check(backup)
     target = folder / STORE
-    if target.exists() and not set_aside:
+    if filestat.exists(target) and not set_aside:
         raise ExistsError(
             "a metadata store already exists",
             context={"file": target},
@@ -121,7 +122,7 @@ def restore(backup: Path, folder: Path, *, set_aside: bool = False) -> Path | No
     # First the new one, for which there may be no space.
     fresh = target.with_name(f"{STORE}.restored")
     copy(backup, fresh)
-    replaced = target.exists()
+    replaced = filestat.exists(target)
     aside = rename(target)
     fresh.replace(target)
     sync_folder(folder)

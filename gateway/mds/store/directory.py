@@ -10,6 +10,7 @@ import tempfile
 from dataclasses import dataclass
 from pathlib import Path
 
+from gateway import filestat
 from gateway.daemon.folder import exclusive, make_folder
 from gateway.errors import (
     ConfigError,
@@ -55,13 +56,13 @@ class Migrated:
 def store_of(folder: Path, *, shared: bool) -> Path:
     """The server's file. Raises ConfigError if the folder is of the other kind."""
     own, copy = folder / backup.STORE, folder / backup.COPY
-    if shared and own.exists():
+    if shared and filestat.exists(own):
         raise ConfigError(
             "the data directory contains metadata that is not in etcd",
             context={"folder": folder},
             hint="move it with `copygate mds ... migrate --to-etcd`, or use another --data",
         )
-    if not shared and copy.exists() and not own.exists():
+    if not shared and filestat.exists(copy) and not filestat.exists(own):
         raise ConfigError(
             "the data directory contains a copy of metadata that is stored in etcd",
             context={"folder": folder},
@@ -116,7 +117,7 @@ def back_up(
 
 def has_had_store(folder: Path, backups: Path) -> bool:
     """False on a machine without an MDS, where a unit has only created the directory."""
-    return not folder.is_dir() or any(folder.iterdir()) or bool(backup.dated(backups))
+    return not filestat.is_dir(folder) or any(folder.iterdir()) or bool(backup.dated(backups))
 
 
 def require_mds_backup(file: Path) -> None:
@@ -156,7 +157,7 @@ def move_to_etcd(folder: Path, etcd: EtcdConfig, prefix: str) -> Migrated:
     folder = make_folder(folder, FOLDER)
     own = folder / backup.STORE
     with exclusive(folder, FOLDER):
-        if not own.exists():
+        if not filestat.exists(own):
             raise NotFoundError("the metadata store does not exist", context={"file": own})
         count = _to_etcd(own, etcd, prefix)
         return Migrated(count, backup.rename(own))
@@ -167,13 +168,13 @@ def move_to_sqlite(folder: Path, etcd: EtcdConfig, prefix: str) -> Migrated:
     folder = make_folder(folder, FOLDER)
     own = folder / backup.STORE
     with exclusive(folder, FOLDER):
-        if own.exists():
+        if filestat.exists(own):
             raise ExistsError("the metadata store already exists", context={"file": own})
         new = own.with_name(f"{own.name}.new")
         for ending in ("", "-wal", "-shm"):  # of an interrupted attempt
             Path(f"{new}{ending}").unlink(missing_ok=True)
         count = asyncio.run(migration.to_file(etcd, prefix, new))
         new.replace(own)
-        if (folder / backup.COPY).exists():
+        if filestat.exists(folder / backup.COPY):
             backup.rename(folder / backup.COPY)
     return Migrated(count, own)

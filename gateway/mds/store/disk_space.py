@@ -21,6 +21,7 @@ import struct
 import tempfile
 from pathlib import Path
 
+from gateway import filestat
 from gateway.errors import NoSpaceError
 
 log = logging.getLogger(__name__)
@@ -81,7 +82,7 @@ class StoreSpace:
 
     def _bring_log(self) -> None:
         kept, wal = _kept_log_of(self._path), _log_of(self._path)
-        if wal.exists() or not kept.exists():
+        if filestat.exists(wal) or not filestat.exists(kept):
             kept.unlink(missing_ok=True)
             return
         with kept.open("r+b", buffering=0) as file:

@@ -11,6 +11,7 @@ from functools import partial
 from pathlib import Path
 from types import MappingProxyType
 
+from gateway import filestat
 from gateway.errors import StorageError
 from gateway.mds.store import Space, Transaction, seal
 from gateway.mds.store.disk_space import StoreSpace
@@ -148,7 +149,7 @@ def _seal(db: sqlite3.Connection) -> None:
 def set_aside_if_damaged(path: Path) -> None:
     """For a copy of what etcd has, which nobody has open: if SQLite finds its pages damaged it gets
     another name, and the next one begins empty. Reads all of it. Raises OSError."""
-    if not path.exists():
+    if not filestat.exists(path):
         return
     try:
         with contextlib.closing(sqlite3.connect(path)) as db:

@@ -6,6 +6,7 @@ import shlex
 from dataclasses import dataclass
 from pathlib import Path
 
+from gateway import filestat
 from gateway.errors import ConfigError, StorageError
 from gateway.mds.store import Space, backup
 from gateway.mds.store.leadership import INCOMPLETE, Keys
@@ -46,7 +47,7 @@ def origin_of_copy(path: Path) -> Origin:
 def set_aside(path: Path, origin: Origin) -> Path:
     """Saves the copy under a name that depends on its content, once. Raises CopygateError."""
     aside = path.with_name(f"{path.name}.kept-{origin.cluster[:8]}-{origin.revision}")
-    if not aside.exists():
+    if not filestat.exists(aside):
         backup.copy(path, aside, verify=False)
     return aside
 

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from gateway import filestat
 from gateway.api.copysets import Copyset, Copysets
 from gateway.base.session import Session
 from gateway.chunkserver import rejoin
@@ -53,7 +54,7 @@ def observe(path: str | None) -> DiskFacts:
                 f"the disk at {path} cannot be read: {error}",
                 hint=f"run `umount --lazy {path}`, and mount an empty disk there",
             ) from error
-        last = REPLACEMENT.read_text() if REPLACEMENT.exists() else ""
+        last = REPLACEMENT.read_text() if filestat.exists(REPLACEMENT) else ""
         return replace(
             facts,
             general=replace(general, places=places),

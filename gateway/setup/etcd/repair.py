@@ -7,7 +7,7 @@ import shutil
 import time
 from pathlib import Path
 
-from gateway import cancellation
+from gateway import cancellation, filestat
 from gateway.base.loop import wait
 from gateway.errors import BusyError, UnavailableError
 from gateway.fs.service import server as file_service
@@ -28,7 +28,7 @@ START_S = 30
 
 def has_log() -> bool:
     """A failed start creates the other files of the directory."""
-    return any(state.STORES["etcd"].glob("wal/*.wal"))
+    return bool(filestat.matching(state.STORES["etcd"] / "wal", "*.wal"))
 
 
 def lacks_member(own: Server, cluster: Cluster) -> bool:
@@ -104,7 +104,7 @@ def _force_alone(own: Server) -> None:
     member must not replay that log. After a snapshot and a restart, it gets the database."""
 
     def check_snapshot() -> None:
-        if not any(state.STORES["etcd"].glob("snap/*.snap")):
+        if not filestat.matching(state.STORES["etcd"] / "snap", "*.snap"):
             raise UnavailableError("etcd has not saved a snapshot")
 
     def remove_learners() -> None:  # etcd 3.4 can keep them (its issue 20893)

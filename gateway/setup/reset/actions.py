@@ -9,6 +9,7 @@ from functools import partial
 from pathlib import Path
 from urllib.parse import quote
 
+from gateway import filestat
 from gateway.api import join
 from gateway.api.volumes import Volumes
 from gateway.base.session import Session
@@ -46,8 +47,8 @@ class Contents:
 
 def observe_contents(machine: Machine) -> Contents:
     places = (Path(disk.data) for disk in machine.disks)
-    filled = tuple(str(path) for path in places if path.is_dir() and any(path.iterdir()))
-    if (state.IDENTITIES["admin"] / identity.PEM_FILE).exists() and state.load().servers:
+    filled = tuple(str(path) for path in places if filestat.is_dir(path) and any(path.iterdir()))
+    if filestat.exists(state.IDENTITIES["admin"] / identity.PEM_FILE) and state.load().servers:
         with contextlib.suppress(UnavailableError, AccessError), session("admin") as admin:
             status = health.status(admin)
             return Contents(filled, status, _held(admin, status))
@@ -85,7 +86,7 @@ def leave_etcd(_actions: Actions, own: Server, others: Sequence[Server]) -> None
 def abandon_join(actions: Actions) -> None:
     """An identity that the machine had before the join stays."""
     discard(actions, "token")
-    if (state.DIRECTORY / state.ENROLLED).exists():
+    if filestat.exists(state.DIRECTORY / state.ENROLLED):
         discard(actions, "machine")
     _remove_state()
 
@@ -119,8 +120,8 @@ def _delete_user(actions: Actions, kind: str, *, waits: bool) -> None:
 
 def empty(directory: Path) -> None:
     """The directory itself can be a mount point, and keeps its owner."""
-    for path in directory.iterdir() if directory.is_dir() else ():
-        if path.is_dir() and not path.is_symlink():
+    for path in directory.iterdir() if filestat.is_dir(directory) else ():
+        if filestat.is_dir(path) and not filestat.is_symlink(path):
             shutil.rmtree(path)
         else:
             path.unlink()
@@ -131,7 +132,9 @@ def erase(_actions: Actions, machine: Machine) -> None:
     stores = (*(Path(disk.data) for disk in machine.disks), DATA / "mds", DATA / "fs")
     keys = (Path(layout.ETC, "etcd"), Path(layout.ETC, "shared"), *state.IDENTITIES.values())
     for path in (*stores, state.STORES["etcd"].parent, *keys):
-        if path.is_symlink() and path.parent == DATA:  # the units' user could have planted it
+        if (
+            filestat.is_symlink(path) and path.parent == DATA
+        ):  # the units' user could have planted it
             path.unlink()
         empty(path)
         with contextlib.suppress(OSError):
@@ -141,7 +144,7 @@ def erase(_actions: Actions, machine: Machine) -> None:
 
 def unconfigure(actions: Actions, machine: Machine) -> None:
     """The user's own settings stay."""
-    if (config := Path(layout.CONFIG)).exists():
+    if filestat.exists(config := Path(layout.CONFIG)):
         unset = {
             table: dict.fromkeys(keys) for table, keys in state.load().applied.settings.items()
         }

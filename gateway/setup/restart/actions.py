@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from gateway import cancellation
+from gateway import cancellation, filestat
 from gateway.api.machines import survey
 from gateway.base.session import Session
 from gateway.daemon import installation
@@ -92,7 +92,9 @@ def _stopped(reason: str) -> CopygateError:
 
 def is_deferred() -> bool:
     """A later installation waits for its own command."""
-    return DEFERRED.exists() and DEFERRED.read_text() == str(installation.THIS.installed_s())
+    return filestat.exists(DEFERRED) and DEFERRED.read_text() == str(
+        installation.THIS.installed_s()
+    )
 
 
 def defer(_: Actions) -> None:

@@ -4,6 +4,7 @@
 import contextlib
 from dataclasses import dataclass
 
+from gateway import filestat
 from gateway.api.users import Users
 from gateway.errors import UnavailableError
 from gateway.health import health
@@ -41,7 +42,7 @@ def move_member(_actions: Actions, own: Server, cluster: Cluster) -> None:
 
 def certify_machine(actions: Actions, machine: Machine, address: str) -> None:
     """Browsers, and NBD clients with TLS, look for the address in the certificate."""
-    if not (state.IDENTITIES["admin"] / PEM_FILE).exists():
+    if not filestat.exists(state.IDENTITIES["admin"] / PEM_FILE):
         actions.notice(
             f"this needs an administrator; for clients with TLS, run `copygate user set "
             f"{machine.name} --host {machine.name} --host {address}` on a server, and then "
