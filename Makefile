@@ -211,7 +211,7 @@ image: $(PACKAGE) ## Build a container image from the packages, and save it in d
 	@packaging/install-deps.sh image
 	packaging/build-image.sh dist $(BASE)
 
-lock: ## Update the Python dependencies that the packages contain
+lock: ## Update the Python and the dependencies that the packages contain
 	packaging/lock.sh $(BUILD)/lock
 
 test-packages: $(TEST_NEEDS) $(VENV)/.deps-packages ## Install, upgrade and purge the packages on Debian 12 and 13, and run the image

@@ -6,7 +6,8 @@
 #
 #   packaging/build-deb.sh DIRECTORY
 #
-# REVISION (default: 1) is the Debian revision. DEB_MAINTAINER names the maintainer of your packages.
+# This needs micromamba. REVISION (default: 1) is the Debian revision.
+# DEB_MAINTAINER names the maintainer of your packages.
 set -euo pipefail
 
 output=$(realpath -m "${1:?usage: packaging/build-deb.sh DIRECTORY}")
@@ -29,6 +30,9 @@ date=$(git log -1 --format=%cD 2>/dev/null || date -R)
 work=$PWD/build/deb
 rm -rf "$work"
 mkdir -p "$work/copygate"
+# The first runs the build. The second has the paths of the installed package compiled in.
+packaging/get-python.sh "$work/copygate/debian/work/python"
+packaging/get-python.sh "$work/copygate/debian/work/relocated-python" /opt/copygate
 tar -c --exclude=__pycache__ CHANGELOG.md LICENSE README.md meson.build meson_options.txt pyproject.toml \
     csrc docs gateway packaging systemd udev | tar -x -C "$work/copygate"
 cd "$work/copygate"

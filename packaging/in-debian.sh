@@ -2,8 +2,9 @@
 # SPDX-License-Identifier: BSD-3-Clause
 #
 # Runs a command with a copy of this source in a fresh root of a Debian release, as somebody has it who
-# installed that release and nothing else. Needs root, and mmdebstrap. Nothing is left, interrupted or not,
-# but the downloaded packages and what the command writes to dist/. Both are in build/in-debian/RELEASE.
+# installed that release, micromamba and Python, and nothing else. Needs root, mmdebstrap and micromamba.
+# Nothing is left, interrupted or not, but the downloaded packages and what the command writes to dist/.
+# Both are in build/in-debian/RELEASE.
 #
 #   packaging/in-debian.sh [RELEASE] COMMAND...
 #
@@ -31,6 +32,8 @@ outside() {
     [[ $EUID -eq 0 ]] || refuse "creating a root file system needs root: run the script with sudo"
     command -v mmdebstrap >/dev/null ||
         refuse "mmdebstrap is not installed: run apt-get install mmdebstrap" 2
+    command -v micromamba >/dev/null ||
+        refuse "micromamba is not in PATH. Install it: it fetches the Python that Debian lacks." 2
     folder=$(mktemp -d "${TMPDIR:-/var/tmp}/copygate-$release-XXXXXX")
     trap remove EXIT
     trap 'exit 130' INT
@@ -63,7 +66,7 @@ mirror() {
 copy_settings() {
     local root=$1 path
     for path in /etc/resolv.conf /etc/hosts /etc/ssl/certs/ca-certificates.crt /etc/pip.conf /etc/xdg/pip \
-        "$HOME/.config/pip" "$HOME/.pip"; do
+        "$HOME/.config/pip" "$HOME/.pip" /etc/conda "$HOME/.condarc" "$HOME/.mambarc"; do
         [[ ! -e "$path" ]] || cp -rL --parents "$path" "$root"
     done
 }
@@ -90,13 +93,19 @@ inside() {
     mount --bind "$cache/dist" "$root/src/dist"
     mount --bind "$cache/apt" "$root/var/cache/apt/archives"
     mount --bind "$cache/pip" "$root/root/.cache/pip"
+    mkdir -p "$cache/mamba" "$root/root/.cache/mamba"
+    mount --bind "$cache/mamba" "$root/root/.cache/mamba"
+    install "$(command -v micromamba)" "$root/usr/local/bin"
     mount -t proc proc "$root/proc"
     mount --rbind /sys "$root/sys"
     mount --rbind /dev "$root/dev"
     # A mount point, as a root is: tests make mount namespaces of their own in it.
     mount --rbind "$root" "$root"
     chroot "$root" env -C /src HOME=/root PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin \
-        TMPDIR=/tmp "$@"
+        TMPDIR=/tmp MAMBA_ROOT_PREFIX=/root/.cache/mamba sh -ec '
+            packaging/get-python.sh /opt/python
+            ln -s "$(realpath /opt/python/bin/python)" /usr/local/bin
+            exec env "$@"' - "$@"
 }
 
 if [[ "${1:-}" == --inside ]]; then

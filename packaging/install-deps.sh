@@ -29,7 +29,7 @@ declare -A packages=(
           libvirt-daemon libvirt-daemon-driver-qemu libvirt-clients adduser
           xfsprogs fio open-iscsi multipath-tools sg3-utils nftables librdmacm1 ibverbs-providers systemd procps"
     [arm64]="gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user mmdebstrap"
-    [deb]="debhelper build-essential fio"
+    [deb]="debhelper build-essential fio patchelf"
     [image]="buildah mmdebstrap"
     [packages]="buildah curl mmdebstrap runc systemd-container"
     [bench]="zstd strace valgrind tgt libiscsi-dev iproute2 moosefs-master moosefs-chunkserver moosefs-client
