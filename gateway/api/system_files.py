@@ -3,6 +3,7 @@
 
 import os
 import re
+import sys
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from importlib import metadata
@@ -68,7 +69,7 @@ def install(
             hint="give --overwrite to replace them; `systemctl edit UNIT` makes lasting changes",
         )
     if root == Path("/") and any(file.name.endswith(".service") for file in files):
-        _check_visible(_command())
+        check_visible(_command())
     return tuple(map(_write, files))
 
 
@@ -124,13 +125,32 @@ def _command() -> Path:
     raise ConfigError("the command copygate is not installed", hint="install Copygate with pip")
 
 
-def _check_visible(command: Path) -> None:
-    if any(command.resolve().is_relative_to(directory) for directory in _HIDDEN):
+def check_visible(command: Path) -> None:
+    """Raises ConfigError if the units' sandbox hides `command`, or the Python that runs it."""
+    if _is_hidden(command):
         raise ConfigError(
             "services cannot run a command in a home or temporary directory",
             context={"path": command},
             hint="install Copygate in another directory, such as /opt/copygate",
         )
+    if _is_hidden(Path(sys.executable)) or _is_hidden(Path(sys.base_prefix)):
+        raise ConfigError(
+            "services cannot use a Python that is reached through a home or temporary directory",
+            context={"python": sys.base_prefix},
+            hint="install the Debian packages, or install Python in a directory such as "
+            f"/opt/python3.15, and create {sys.prefix} again with it",
+        )
+
+
+def _is_hidden(path: Path) -> bool:
+    """Also if a symbolic link only passes through a hidden directory."""
+    for part in (*reversed(path.parents), path):
+        if str(part) in _HIDDEN:
+            return True
+        if part.is_symlink():
+            target = part.parent / part.readlink() / path.relative_to(part)
+            return _is_hidden(Path(os.path.normpath(target)))
+    return False
 
 
 def _pkg_config_word(path: Path) -> str:

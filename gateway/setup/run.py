@@ -4,6 +4,7 @@
 import contextlib
 import logging
 import os
+import sys
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
@@ -12,6 +13,7 @@ from pathlib import Path
 
 from gateway import cancellation, filestat
 from gateway.api.security import Security
+from gateway.api.system_files import check_visible
 from gateway.base import token as token_text
 from gateway.base.progress import NoticeCallback, ProgressCallback
 from gateway.base.results import OMIT_IF_NONE
@@ -93,6 +95,7 @@ def set_up(
 ) -> Outcome:
     """Calls `read_token` only if this machine has yet to join. `notice` precedes each step."""
     check_system()
+    check_visible(Path(sys.prefix, "bin/copygate"))
     before = state.load()
     if request.join and before.machine is None and not before.seeds:
         request = replace(request, token=checked_token(read_token()))

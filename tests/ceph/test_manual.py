@@ -1,9 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The commands of docs/ceph.md, with the units in their sandboxes under a real systemd."""
 
-import sys
-from pathlib import Path
-
 import pytest
 from interop.test_documentation import commands
 from support import systemd
@@ -69,5 +66,5 @@ def test_documented_commands_work_under_systemd(tmp_path):
     link = "copygate volume link"
     access, one, two = "\n".join(commands("ceph.md")).split(link)
     script = SCRIPT.format(access=access, one_gateway=link + one, two_gateways=link + two)
-    output = systemd.run_booted(script, tmp_path, Path(sys.prefix), ROOT, 2 * LIMIT_S)
+    output = systemd.run_booted(script, tmp_path, ROOT, 2 * LIMIT_S)
     assert output.count(" 1 linked") == 2

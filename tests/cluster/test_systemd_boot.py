@@ -2,7 +2,6 @@
 """The units under a real systemd, with the commands of docs/installation.md in their order."""
 
 import re
-import sys
 from pathlib import Path
 
 import pytest
@@ -18,7 +17,7 @@ def documented() -> list[str]:
     text = (ROOT / "docs/installation.md").read_text()
     section = text[text.index("\n## pip") : text.index("\n## Ports")]
     commands = re.findall(r"^    (.+)$", section, re.MULTILINE)
-    installing = ("packaging/install-deps.sh", "python3 -m venv")
+    installing = ("packaging/install-deps.sh", "micromamba create", "/opt/python3.15/bin/python3")
     return [command for command in commands if not command.startswith(installing)]
 
 
@@ -104,5 +103,36 @@ def test_the_documented_commands_work_at_once_and_in_their_order(tmp_path: Path)
     commands = documented()
     assert "copygate volume create vol1 10G" in commands
     script = SCRIPT.format(documented="\n".join(commands))
-    said = systemd.run_booted(script, tmp_path, Path(sys.prefix), ROOT, 3 * LIMIT_S)
+    said = systemd.run_booted(script, tmp_path, ROOT, 3 * LIMIT_S)
     assert "export-size: 10737418240" in said
+
+
+HOME_PYTHON = """
+mkdir -p /root/.pyenv /mnt/d1
+ln -s /opt/copygate-python /root/.pyenv/python
+cd /opt/copygate
+{change}
+bin/copygate --version
+systemd-run --wait -p ProtectHome=yes /opt/copygate/bin/copygate --version && exit 1
+touch /run/began
+for command in 'system-files --install' 'setup --disk /mnt/d1'; do
+    bin/copygate $command 2>/run/said && exit 1
+    grep /opt/python3.15 /run/said
+done
+test -z "$(find /etc /var/lib /usr/local /sbin/ /mnt -newer /run/began)"
+"""
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        "ln -sf /root/.pyenv/python/bin/python3 bin/python",
+        "mkdir /root/uv; mount --bind /opt/copygate-python /root/uv; "
+        "ln -sf ../../../root/uv/bin/python3 bin/python; sed -i s,/opt/.*n/,/root/uv/, pyvenv.cfg",
+    ],
+    ids=["link_through_home", "installed_in_home"],
+)
+def test_python_that_services_cannot_reach_is_refused(tmp_path: Path, change: str) -> None:
+    if reason := systemd.missing():
+        pytest.skip(reason)
+    systemd.run_booted(HOME_PYTHON.format(change=change), tmp_path, ROOT)

@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The hardened units read and renew the identity that root creates."""
 
-import sys
 from pathlib import Path
 
 import pytest
@@ -50,5 +49,5 @@ until [ "$(cat $pem | sha256sum)" != "$before" ]; do sleep 0.2; done
 def test_units_use_and_renew_the_identity_from_cluster_init(tmp_path: Path) -> None:
     if reason := systemd.missing():
         pytest.skip(reason)
-    said = systemd.run_booted(SCRIPT, tmp_path, Path(sys.prefix), ROOT, timeout=280)
+    said = systemd.run_booted(SCRIPT, tmp_path, ROOT, timeout=280)
     assert "created the certificate authority" in said

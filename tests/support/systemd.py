@@ -5,17 +5,30 @@ within a second, and what it and a script in it change is gone afterwards."""
 import os
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 from support.process import tail
+from support.tools import ROOT
 from support.waiting import LIMIT_S
 
 _DONE = "SCRIPT-ENDED-WELL"
 
+INSTALL = f"""
+mkdir -p opt/copygate/bin opt/copygate/lib opt/copygate-python
+mount --bind -o ro {sys.prefix}/lib opt/copygate/lib
+mount --bind -o ro {sys.base_prefix} opt/copygate-python
+ln -sf /opt/copygate-python/bin/python3 opt/copygate/bin/python
+echo 'home = /opt/copygate-python/bin' >opt/copygate/pyvenv.cfg
+echo 'include-system-site-packages = false' >>opt/copygate/pyvenv.cfg
+install {ROOT}/packaging/debian/bin/copygate opt/copygate/bin
+"""
+"""Run in a root directory, it puts this environment and its Python where services can see them."""
+
 # No unit of the machine's own is started. The script runs beside systemd, as an operator would.
 _BOOT = """\
 set -euo pipefail
-root=$1 venv=$2 script=$3 log=$4
+root=$1 script=$2 log=$3
 mount -t tmpfs none "$root"
 mkdir "$root"/{up,work,root}
 mount -t overlay overlay -o "lowerdir=/,upperdir=$root/up,workdir=$root/work" "$root/root"
@@ -26,12 +39,7 @@ mount --rbind /dev dev
 mount -t tmpfs -o mode=755 none run
 mount -t tmpfs none tmp
 mount -t tmpfs -o mode=755 none var/lib
-mkdir -p opt/copygate
-mkdir "$root"/{new,new-work}
-layers="lowerdir=$venv,upperdir=$root/new,workdir=$root/new-work"
-mount -t overlay overlay -o "$layers" opt/copygate
-# Services may not see where it was.
-sed -i "1s|^#!$venv/|#!/opt/copygate/|" opt/copygate/bin/copygate
+%(install)s
 if ! mount -t cgroup2 none sys/fs/cgroup 2>/dev/null || [ ! -w sys/fs/cgroup/cgroup.procs ]; then
     mount -t tmpfs none sys/fs/cgroup
 fi
@@ -47,7 +55,7 @@ for unit in getty.target systemd-{udevd,udev-trigger,logind,modules-load,sysctl}
 done
 cp "$script" script
 mkdir checkout
-mount --bind "$5" checkout
+mount --bind "$4" checkout
 mkdir old
 pivot_root . old
 touch "/old$log"
@@ -86,18 +94,16 @@ def missing() -> str | None:
     return None
 
 
-def run_booted(
-    script: str, folder: Path, venv: Path, checkout: Path, timeout: float = LIMIT_S
-) -> str:
-    """Boots, runs the bash script as root, ends; returns its output. The virtual environment `venv`
+def run_booted(script: str, folder: Path, checkout: Path, timeout: float = LIMIT_S) -> str:
+    """Boots, runs the bash script as root, ends; returns its output. This virtual environment
     is /opt/copygate there, and `checkout` /checkout. Raises if the script failed."""
     root, log, file, boot = (folder / name for name in ("root", "boot.log", "script", "boot"))
     root.mkdir()
     log.touch()
     file.write_text(script)
-    boot.write_text(_BOOT % {"done": _DONE})
+    boot.write_text(_BOOT % {"done": _DONE, "install": INSTALL})
     spaces = ["--net", "--mount", "--pid", "--fork", "--kill-child", "--uts", "--ipc", "--cgroup"]
-    words = ["unshare", *spaces, "bash", boot, root, venv, file, log, checkout]
+    words = ["unshare", *spaces, "bash", boot, root, file, log, checkout]
     with log.open("ab") as out:
         subprocess.run(
             [str(word) for word in words], stdout=out, stderr=out, timeout=timeout, check=False

@@ -29,7 +29,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
-from support import machine, vm
+from support import machine, systemd, vm
 from support.stack import Stack
 from support.tools import ROOT, run
 
@@ -43,12 +43,8 @@ for unit in getty.target dbus.{{service,socket}} \\
     systemd-{{random-seed,update-utmp,journal-flush}}.service; do
     ln -sf /dev/null $unit
 done
-mkdir -p /opt/copygate /etc/copygate /etc/udev/rules.d /srv/vol1 multi-user.target.wants
-mount --bind {venv} /opt/copygate
-# Services may not see where it was.
-sed '1s|^#!{venv}/|#!/opt/copygate/|' {venv}/bin/copygate > /etc/copygate/command
-chmod 755 /etc/copygate/command
-mount --bind /etc/copygate/command /opt/copygate/bin/copygate
+mkdir -p /etc/copygate /etc/udev/rules.d /srv/vol1 multi-user.target.wants
+(cd /; {install})
 cp {root}/systemd/copygate-* .
 cp {root}/udev/* /etc/udev/rules.d/
 printf %s '{fstab}' > /etc/fstab
@@ -163,7 +159,7 @@ class Machine:
         first += "" if self.fstab else MOUNT
         work.write_text(WORK.format(first=first, number=number))
         start = START.format(
-            venv=sys.prefix,
+            install=systemd.INSTALL,
             root=ROOT,
             fstab="" if makes else self.fstab,
             work=work,

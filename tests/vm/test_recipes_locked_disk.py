@@ -2,10 +2,9 @@
 """The recipe for LUKS below the daemons: a machine with systemd is set up, and boots again."""
 
 import mmap
-import sys
 
 import pytest
-from support import machine, recipes, vm
+from support import machine, recipes, systemd, vm
 from support.process import tail
 from support.tools import ROOT, run, which
 from support.waiting import LIMIT_S
@@ -19,14 +18,11 @@ shopt -s extglob
 rm -rf /.dockerenv /{{etc,lib}}/systemd/system/*.wants /etc/systemd/system/copygate* \\
     /lib/systemd/system-generators/!(systemd-fstab-generator) /etc/copygate /var/lib/copygate*
 cd /etc/systemd/system
-mkdir -p /opt/copygate /etc/copygate /var/lib/copygate {{sysinit,multi-user}}.target.wants
+mkdir -p /etc/copygate /var/lib/copygate {{sysinit,multi-user}}.target.wants
 ln -sf /lib/systemd/system/multi-user.target default.target
 ln -s /lib/systemd/system/systemd-{{journald,udevd}}.service sysinit.target.wants/
 printf '%s\\n' '[up]' 'wal_size = "64M"' > /etc/copygate/copygate.toml
-mount --bind {venv} /opt/copygate
-sed '1s|^#!{venv}/|#!/opt/copygate/|' {venv}/bin/copygate > /opt/command
-chmod 755 /opt/command
-mount --bind /opt/command /opt/copygate/bin/copygate
+(cd /; {install})
 cp {root}/systemd/copygate{{.service,-store.target}} .
 useradd --system --user-group --home-dir /var/lib/copygate copygate
 modprobe -a virtio_blk ext4 dm-crypt
@@ -79,7 +75,7 @@ def boot(folder, heading, template):
     work, log = folder / "work.sh", folder / f"{heading}.log"
     script = template.format(*recipes.commands(heading)).replace("/dev/sdb", "/dev/vda")
     work.write_text(WORK.format(script=recipes.CRYPTSETUP + script, done=vm.DONE))
-    start = START.format(venv=sys.prefix, root=ROOT, work=work)
+    start = START.format(install=systemd.INSTALL, root=ROOT, work=work)
     words = machine.command(folder, vm.kernel(), start, log, cpus=1, network=False)
     for disk in ("data", "changes"):
         words += ["-drive", f"file={folder / disk},format=raw,if=virtio"]
