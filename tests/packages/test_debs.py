@@ -5,6 +5,7 @@ import json
 import random
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 from support.libnbd import close, connect
@@ -16,7 +17,7 @@ pytestmark = pytest.mark.timeout(3600)
 
 BLOCK, BLOCKS = 64 << 10, 64
 INSTALL = "cd {} && apt-get install --yes ./copygate*.deb ./libcopygate*.deb"
-# Builds the packages of a later version from the installed ones.
+# Builds the packages of another version from the installed ones.
 REPACK = r"""
 mkdir /{version}; cd /{version}
 for package in /packages/*.deb; do
@@ -28,6 +29,25 @@ for package in /packages/*.deb; do
     dpkg-deb -Znone --build tree .
     rm -r tree
 done
+"""
+PLUGIN = "/usr/share/copygate/nbdkit-plugin.py"
+AUTHORITIES = "/etc/ssl/certs/ca-certificates.crt"
+# Loads all compiled modules of the standard library, before or after librbd.
+PROBE = """
+import ctypes, json, sys
+from pathlib import Path
+if sys.argv[1] == "librbd":
+    ctypes.CDLL("librbd.so.1")
+import encodings.idna, gateway.core, ssl
+for path in Path(ssl._ssl.__file__).parent.glob("*.so"):
+    __import__(path.name.split(".")[0])
+ctypes.CDLL("librbd.so.1")
+mapped = {line.split()[-1] for line in Path("/proc/self/maps").read_text().splitlines()}
+print(json.dumps({
+    "authorities": ssl.create_default_context().cert_store_stats()["x509"],
+    "libraries": [path for path in mapped if Path(path).name.startswith("lib")],
+    "modules": [module.__file__ for module in (encodings.idna, gateway.core, ssl, ssl._ssl)],
+}))
 """
 
 
@@ -111,9 +131,41 @@ def check_installation(system):
 
 
 def check_nbdkit(system):
-    for plugin in ("copygate", "python /usr/share/copygate/nbdkit-plugin.py"):
-        size = system.sh(f"nbdkit -U - {plugin} volume=one --run 'nbdinfo --size $uri'")
-        assert size == str(1 << 30)
+    """Both plugins for volumes, and the one for backups."""
+    system.sh("copygate volume create kit 1G")
+    for plugin in ("copygate", f"python {PLUGIN}"):
+        system.sh(f"""
+            seq $RANDOM 500000 >/data; truncate --size 2M /data
+            nbdkit -U - {plugin} volume=kit --run 'nbdcopy --flush /data $uri'
+            nbdkit -U - {plugin} volume=kit --run 'nbdcopy $uri /copy'
+            cmp -n 2M /data /copy
+        """)
+    system.sh("""
+        mkdir /backups; copygate backup create kit /backups
+        systemd-run --unit=backup copygate backup serve /backups kit --listen unix:/run/backup.sock
+    """)
+    backup = "'nbd+unix:///?socket=/run/backup.sock'"
+    wait_until(lambda: system.sh(f"nbdinfo --size {backup}", status=None), interval=0.5)
+    system.sh(f"rm /copy; nbdcopy {backup} /copy; cmp -n 2M /data /copy; systemctl stop backup")
+
+
+def check_python(system):
+    """It is whole, trusts what Debian trusts, and keeps its libraries to itself."""
+    assert "python" not in system.sh("dpkg-query -W -f '${Depends}' copygate")
+    copyright_text = system.sh("cat /usr/share/doc/copygate/copyright")
+    assert all(word in copyright_text for word in ("PSF", "OpenSSL", "Expat", "Stefan Krah"))
+    for first in ("ssl", "librbd"):
+        found = json.loads(system.sh(f"/opt/copygate/bin/python - {first} <<'END'\n{PROBE}END"))
+        assert found["authorities"] == int(system.sh(f"grep -c BEGIN {AUTHORITIES}")) > 0
+        private = {path for path in found["libraries"] if "/opt/copygate/" in path}
+        assert all("/releases/" in path for path in private)
+        assert {Path(path).name.split(".")[0] for path in private} == {
+            f"libcopygate-{name}" for name in ("crypto", "expat", "mpdec", "ssl")
+        }
+        assert any(
+            path.startswith("/usr/lib/") for path in found["libraries"] if "/libcrypto." in path
+        )
+        assert all("/releases/" in path for path in found["modules"])
 
 
 def check_fio(system):
@@ -145,13 +197,15 @@ def upgrade(system, loads):
             wait_until(lambda a=load, b=running, n=load.writes: a.writes > n + 10 or b.done())
     assert {unit: main_pid(system, unit) for unit in kept} == kept
     maps = system.sh(f"grep /opt/copygate /proc/{kept['copygate']}/maps")
-    assert "(deleted)" not in maps
+    deleted = {line.split()[-2] for line in maps.splitlines() if line.endswith("(deleted)")}
+    assert deleted == {"/opt/copygate/bin/python"}
     assert system.sh("copygate --version") == "copygate 91.0"
 
 
 def test_install_upgrade_reboot_and_purge(system):
     system.sh(INSTALL.format("/packages"))
     check_installation(system)
+    check_python(system)
 
     system.sh("systemctl enable --now copygate")
     system.sh("for name in one two lun; do copygate volume create $name 1G; done")
@@ -196,6 +250,14 @@ def test_install_upgrade_reboot_and_purge(system):
     assert not system.path("/opt/copygate").exists()
     assert system.sh("find /etc -name 'copygate*' ! -type d") == ""
 
+    system.sh(REPACK.format(version="0.6.0"))
+    system.sh(INSTALL.format("/0.6.0") + " && systemctl start copygate")
+    refusal = system.sh("dpkg --install /packages/copygate_*.deb 2>&1", status=1)
+    assert "to 0.7.0 first" in refusal
+    assert main_pid(system, "copygate") in refusal
+    assert system.sh("copygate --version") == "copygate 0.6.0"
+    one.verify(uri(system, "one"))
+    system.sh("systemctl stop 'copygate*'")
     system.sh(INSTALL.format("/packages") + " && systemctl start copygate")
     one.verify(uri(system, "one"))
 

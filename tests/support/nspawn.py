@@ -23,7 +23,8 @@ class Booted:
         download = "apt-get install --yes --download-only /packages/*.deb"
         run(
             *("mmdebstrap", "--quiet", "--mode=root", "--variant=minbase", "--skip=cleanup/apt"),
-            *("--include=systemd-sysv,iproute2,libnbd-bin", "--dpkgopt=force-unsafe-io"),
+            "--include=systemd-sysv,iproute2,libnbd-bin,librbd1,ca-certificates",
+            "--dpkgopt=force-unsafe-io",
             '--aptopt=APT::Install-Recommends "false"',
             '--aptopt=Acquire::Languages "none"',
             '--customize-hook=mkdir "$1/packages"',
