@@ -117,7 +117,7 @@ systemd-run --wait -p ProtectHome=yes /opt/copygate/bin/copygate --version && ex
 touch /run/began
 for command in 'system-files --install' 'setup --disk /mnt/d1'; do
     bin/copygate $command 2>/run/said && exit 1
-    grep /opt/python3.15 /run/said
+    [[ $(</run/said) == */opt/python3.15* ]]
 done
 test -z "$(find /etc /var/lib /usr/local /sbin/ /mnt -newer /run/began)"
 """

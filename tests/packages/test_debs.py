@@ -149,6 +149,20 @@ def check_nbdkit(system):
     system.sh(f"rm /copy; nbdcopy {backup} /copy; cmp -n 2M /data /copy; systemctl stop backup")
 
 
+def check_renewal(system):
+    """The Python plugin starts the command that renews its certificate, also without PATH."""
+    system.sh("""
+        systemctl stop 'copygate*'
+        systemd-run -p Type=notify copygate mds --data /secured --listen 127.0.0.1:6700
+        copygate cluster init
+        copygate user create kit --role gateway --output /kit
+    """)
+    options = "mds=127.0.0.1:6700 identity=/kit"
+    system.sh(f"systemd-run --unit=kit -E PATH=/none nbdkit -fU /run/kit python {PLUGIN} {options}")
+    command = "/opt/copygate/bin/copygate --config"
+    wait_until(lambda: command in system.sh("systemctl status --full kit"), interval=0.5)
+
+
 def check_python(system):
     """It is whole, trusts what Debian trusts, and keeps its libraries to itself."""
     assert "python" not in system.sh("dpkg-query -W -f '${Depends}' copygate")
@@ -260,6 +274,7 @@ def test_install_upgrade_reboot_and_purge(system):
     system.sh("systemctl stop 'copygate*'")
     system.sh(INSTALL.format("/packages") + " && systemctl start copygate")
     one.verify(uri(system, "one"))
+    check_renewal(system)
 
 
 def test_program_builds_with_pkg_config(tmp_path, packages):
