@@ -99,9 +99,7 @@ struct cg_client_options {
     // The metadata servers, separated by commas and tried in turn. Each is "host:port" or
     // "unix:/path". A host is a name, an IPv4 address or an IPv6 address in brackets.
     // cg_client_create looks names up, and at least one must resolve. Later lookups run in the
-    // background. If `mds` is exactly "127.0.0.1:6700", no server listens there, and this user runs
-    // one cluster on this machine, cg_client_create selects that cluster's unix socket instead.
-    // The default is the cluster that runs on this machine.
+    // background. The default is the cluster that runs on this machine.
     const char *mds;
     // The owner in whose name volumes are opened, at most 256 bytes. The default is "copygate".
     const char *owner;

@@ -13,7 +13,6 @@
 #include "volume/chunks/routing/routing.h"
 #include "volume/home.h"
 #include "volume/lifecycle.h"
-#include "volume/mds/local_mds.h"
 #include "volume/session/session.h"
 #include "volume/settings.h"
 
@@ -69,11 +68,9 @@ static int start(struct cg_client *client, const struct cg_client_options *optio
     if (error != 0) {
         return error;
     }
-    struct cg_local_mds local;
-    const char *servers = cg_local_mds_resolve(options->mds, client->identity, &local);
     error = cg_rdma_create(client->reactor, &vol_rdma_counts, &client->rdma, NULL, 0);
     if (error == 0) {
-        error = cg_mds_create(&client->mds, client->reactor, servers,
+        error = cg_mds_create(&client->mds, client->reactor, options->mds,
                               options->owner != NULL ? options->owner : OWNER_DEFAULT,
                               options->root_password, client->identity);
     }

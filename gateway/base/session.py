@@ -20,7 +20,6 @@ lazy from gateway.base.core_client import RenewingClient
 lazy from gateway.base.renewal import renew_if_due
 lazy from gateway.client.mds import MdsClient
 lazy from gateway.core import Client
-lazy from gateway.daemon import run_folder
 lazy from gateway.daemon.run_folder import asked_mds
 lazy from gateway.proto.calls import Call
 lazy from gateway.proto.cluster_pb2 import ClusterStatusResponse
@@ -65,7 +64,6 @@ class Session:
     def grpc_address(self) -> str:
         """Where the MDS answers gRPC: what was given, else beside `mds`; with commas if there are
         several."""
-        self._keep_named_address()
         return self.mds_grpc or Target(self.identity, self.mds).grpc_address
 
     def root_password(self) -> str | None:
@@ -179,13 +177,6 @@ class Session:
 
     def __exit__(self, *_: object) -> None:
         self.close()
-
-    def _keep_named_address(self) -> None:
-        """The former gRPC address does not mean the local cluster if --mds names another MDS."""
-        former, named = run_folder.FORMER_MDS, self.given_mds or "unix:"
-        is_other = named != str(former) and not named.startswith("unix:")
-        if is_other and self.mds_grpc == str(former.grpc_beside):
-            run_folder.keep_former_address()
 
     def find_server(self) -> str:
         """Where gRPC is answered. A CurveBS cluster does that at the port of its data path, and

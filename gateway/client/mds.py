@@ -19,7 +19,6 @@ from gateway.client import _curvebs, _requests
 from gateway.client._capabilities import Capability, learn
 from gateway.client.link import identity_for
 from gateway.client.servers import Servers
-from gateway.daemon.run_folder import asked_mds_grpc
 from gateway.errors import (
     AccessError,
     BusyError,
@@ -128,9 +127,8 @@ class MdsClient:
         self._check: Callable[[Message, str], None] | None = None
         if owner == ROOT_OWNER and root_password is None:
             raise ConfigError("the owner root requires the root password")
-        addresses = asked_mds_grpc(address, identity)
-        self.identity = identity_for(addresses, identity)
-        self._servers = Servers(addresses, timeout_s, self.identity)
+        self.identity = identity_for(address, identity)
+        self._servers = Servers(address, timeout_s, self.identity)
         self.probe = self._servers.probe
         self.send: Callable[..., Coroutine[Any, Any, tuple[Any, str]]] = self._servers.call
         """Sends a request as it is; see Servers.call."""

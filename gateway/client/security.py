@@ -7,16 +7,15 @@ from typing import Self
 from google.protobuf.message import Message
 
 from gateway.client.servers import Servers
-from gateway.daemon.run_folder import asked_mds_grpc
 from gateway.proto import security_pb2 as sec
-from gateway.security.identity import NONE, Identity
+from gateway.security.identity import Identity
 
 
 class SecurityClient:
     """Use as an asynchronous context manager. `address` and the errors are as in MdsClient."""
 
     def __init__(self, address: str, identity: Identity | None, timeout_s: float = 10.0) -> None:
-        self.address = asked_mds_grpc(address, str(identity.directory) if identity else NONE)
+        self.address = address
         self._servers = Servers(self.address, timeout_s, identity=identity)
 
     async def __aenter__(self) -> Self:

@@ -147,7 +147,7 @@ class Servers:
             raise await self._tls_failure(self._addresses) or UnavailableError(
                 "the metadata server does not respond",
                 context={"address": ",".join(self._addresses), "seconds": timeout_s},
-                hint="check that the server is running and that this is its gRPC address",
+                hint=self._unreachable_hint(),
             )
 
     async def probe(self, data_addresses: str | None) -> bool:
@@ -353,6 +353,15 @@ class Servers:
         elif self._current == failed:
             self._current = self._addresses[(self._position + 1) % len(self._addresses)]
 
+    def _unreachable_hint(self) -> str:
+        if self._addresses == ["127.0.0.1:6701"]:
+            return (
+                "for the cluster on this machine, remove the address from --mds, --mds-grpc, "
+                "their variables and the configuration file, or make its MDS listen at "
+                "127.0.0.1:6700"
+            )
+        return "check that the server is running and that this is its gRPC address"
+
     def _failure(self, name: str, error: grpc.aio.AioRpcError) -> CopygateError:
         kind = _BY_CODE.get(error.code(), ProtocolError)
         address, method = ",".join(self._addresses), name.rpartition("/")[2]
@@ -367,7 +376,7 @@ class Servers:
             return UnavailableError(
                 "the metadata server cannot be reached",
                 context={"address": address, "reason": reason},
-                hint="check that the server is running and that this is its gRPC address",
+                hint=self._unreachable_hint(),
             )
         if error.code() is grpc.StatusCode.UNIMPLEMENTED:
             return UnsupportedError(

@@ -6,28 +6,20 @@ csrc/volume/mds/local_mds.c reads it too:
 
     address 10.0.0.1:6700         each TCP address, also for gRPC
     cluster 0a1b2c3d-4e5f-6a7b    the first half of the cluster's UUID, once it is known
-
-Two kinds of files in a user's run directory remember the address of 46a71d0, 127.0.0.1:6700:
-`former-mds` names the cluster that listened there last, and `not-former-CLUSTER` a cluster that
-was running while another one listened there.
 """
 
-import contextlib
 import logging
 import socket
 from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
-from gateway import filestat
 from gateway.errors import InvalidArgumentError
 from gateway.rpc.endpoint import Endpoint, parse_endpoint
 
 log = logging.getLogger(__name__)
 
 ABOUT = "mds.about"
-FORMER = "former-mds"
-NOT_FORMER = "not-former-"
 ID_LENGTH = 18
 
 
@@ -55,7 +47,7 @@ class About:
 
 
 def read(folder: Path) -> About | None:
-    """None if the run directory has no MDS, or one of an earlier release."""
+    """None if the run directory has no MDS."""
     try:
         lines = [line.partition(" ") for line in (folder / ABOUT).read_text().splitlines()]
         return About(
@@ -77,38 +69,18 @@ def is_other(folder: Path, named: Iterable[Endpoint]) -> bool:
     )
 
 
-def publish(folder: Path, about: About, former: Endpoint) -> None:
-    """Writes the files of an MDS. A failure is only logged: it must not stop the server."""
+def publish(folder: Path, about: About) -> None:
+    """Writes `mds.about`. A failure is only logged: it must not stop the server."""
     lines = [f"address {address}\n" for address in about.addresses]
     lines += [f"cluster {about.cluster}\n"] if about.cluster else []
     try:
         _replace(folder / ABOUT, "".join(lines))
-        if about.cluster and about.listens_at(former):
-            _replace(folder.parent / FORMER, f"{about.cluster}\n")
-            (folder.parent / f"{NOT_FORMER}{about.cluster}").unlink(missing_ok=True)
     except OSError as error:
         log.error("cannot describe the cluster in %s: %s", folder, error.strerror)
 
 
 def withdraw(folder: Path) -> None:
     (folder / ABOUT).unlink(missing_ok=True)
-
-
-def note_not_former(base: Path, about: About) -> None:
-    """Remembers in the user's run directory that another cluster has the former address."""
-    with contextlib.suppress(OSError):
-        (base / f"{NOT_FORMER}{about.cluster}").touch()
-
-
-def had_other_former(bases: Iterable[Path], about: About) -> bool:
-    """Whether a run directory remembers another cluster at the former address."""
-    for base in bases:
-        with contextlib.suppress(OSError):
-            if filestat.exists(base / f"{NOT_FORMER}{about.cluster}"):
-                return True
-            if (base / FORMER).read_text().strip() != about.cluster:
-                return True
-    return False
 
 
 def _replace(path: Path, text: str) -> None:

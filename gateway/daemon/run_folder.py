@@ -14,10 +14,8 @@ names are short however long the data folder's is, since a socket's path has 107
 """
 
 import contextlib
-import functools
 import grp
 import hashlib
-import logging
 import os
 import re
 import socket
@@ -31,8 +29,6 @@ from gateway.errors import ConfigError, InvalidArgumentError, UnavailableError
 from gateway.rpc.endpoint import Endpoint, parse_endpoint
 from gateway.security import identity as identities
 
-log = logging.getLogger(__name__)
-
 SYSTEM = Path("/run/copygate")
 USERS = Path("/run/user")
 MDS = "mds"
@@ -40,10 +36,6 @@ CHUNKSERVER = "chunkserver"
 CHUNKSERVER_PATH_MAX = 56
 NAME_MAX = 40
 CONNECT_TIMEOUT_S = 2.0
-FORMER_MDS = Endpoint("127.0.0.1", 6700)
-"""Where earlier versions listened without being told, and what their clients still name."""
-_taken: set[Endpoint] = set()
-"""Has FORMER_MDS once this process knows that the address does not mean a Unix socket."""
 Addresses = tuple[str, ...]
 START_HINT = "start one with `copygate up`, or specify its MDS with --mds HOST:PORT"
 
@@ -236,56 +228,19 @@ def the_store() -> Store:
 def asked_mds(named: str | None, identity: str | None = None, grpc: str | None = None) -> str:
     """The metadata servers that a client asks: those that it names, else the store of this machine.
 
-    FORMER_MDS also means that store if no server listens there and nothing points to another
-    cluster. `identity` and `grpc` are the client's options. Raises as `the_store` does, and
+    `identity` and `grpc` are the client's options. Raises as `the_store` does, and
     InvalidArgumentError if only these options name a cluster, and it is not the local one.
     """
-    if named is None:
-        store = the_store()
-        explicit = identity or os.environ.get(identities.VARIABLE) or identities.NONE
-        if conflict := _conflict(store, explicit, grpc):
-            raise InvalidArgumentError(
-                f"the cluster on this machine is not used, because {conflict}",
-                hint=f"name the intended MDS with --mds HOST:PORT, or this one: --mds {store.mds}",
-            )
-        return str(store.mds)
-    if named != str(FORMER_MDS) or FORMER_MDS in _taken:
+    if named is not None:
         return named
-    if _is_served(FORMER_MDS):
-        _note_contact()
-        return named
-    found = find_store()
-    if found is None:
-        return named
-    if conflict := _conflict(found, identity, grpc) or _not_former(found, identity):
-        _log_once(f"no MDS listens at {named}; not using {found.mds}, because {conflict}")
-        return named
-    return str(found.mds)
-
-
-def asked_mds_grpc(named: str, identity: str | None = None) -> str:
-    """`asked_mds` for a gRPC address. The port beside FORMER_MDS means the store of this machine
-    when no server listens on either port."""
-    former = FORMER_MDS.grpc_beside
-    if named != str(former) or FORMER_MDS in _taken:
-        return named
-    if _is_served(former):
-        _note_contact()
-        return named
-    return str(parse_endpoint(asked_mds(str(FORMER_MDS), identity)).grpc_beside)
-
-
-def core_mds(named: str | None, identity: str | None) -> str:
-    """`asked_mds` for the IO core, which does not know this process's earlier contacts. The core
-    never falls back from a list, so the address is repeated where it must not."""
-    asked = asked_mds(named, identity)
-    is_down = asked == str(FORMER_MDS) and FORMER_MDS in _taken and not _is_served(FORMER_MDS)
-    return f"{asked},{asked}" if is_down else asked
-
-
-def keep_former_address() -> None:
-    """Ends the fallback from FORMER_MDS in this process."""
-    _taken.add(FORMER_MDS)
+    store = the_store()
+    explicit = identity or os.environ.get(identities.VARIABLE) or identities.NONE
+    if conflict := _conflict(store, explicit, grpc):
+        raise InvalidArgumentError(
+            f"the cluster on this machine is not used, because {conflict}",
+            hint=f"name the intended MDS with --mds HOST:PORT, or this one: --mds {store.mds}",
+        )
+    return str(store.mds)
 
 
 def belongs_to_other(socket_path: str, mds: str) -> bool:
@@ -294,50 +249,17 @@ def belongs_to_other(socket_path: str, mds: str) -> bool:
     return local_cluster.is_other(Path(socket_path).parent, named)
 
 
-@functools.lru_cache(maxsize=1)
-def _log_once(text: str) -> None:
-    log.info("%s", text)
-
-
-def _note_contact() -> None:
-    """A server listens at FORMER_MDS, so the address means none of the other running clusters."""
-    keep_former_address()
-    for store in stores():
-        about = store.about()
-        if about is not None and about.cluster and not about.addresses:
-            with contextlib.suppress(InvalidArgumentError):
-                _make(user_folder(), 0o755)
-                local_cluster.note_not_former(user_folder(), about)
-
-
 def _conflict(store: Store, identity: str | None, grpc: str | None) -> str | None:
     """Which of the client's options names another cluster than the store."""
     about = store.about()
     if about is None:
         return None
-    if grpc and grpc != str(FORMER_MDS.grpc_beside) and belongs_to_other(store.mds.path, grpc):
+    if grpc and belongs_to_other(store.mds.path, grpc):
         return f"--mds-grpc {grpc} is not its address"
     with contextlib.suppress(ConfigError):  # `cluster init` and `join` fill an empty directory
         found = identities.find(identity)
         if found is not None and about.is_other_than(found.principal.cluster):
             return f"the identity in {found.directory} belongs to another cluster"
-    return None
-
-
-def _not_former(store: Store, identity: str | None) -> str | None:
-    """Why FORMER_MDS cannot mean the store."""
-    about = store.about()
-    try:
-        has_identity = identities.find(identity) is not None
-    except ConfigError:
-        return "the identity is unusable"
-    if has_identity and not (about and about.cluster):
-        return "the identity may belong to another cluster"
-    about = about or local_cluster.About()
-    if others := set(about.addresses) - {FORMER_MDS, FORMER_MDS.grpc_beside}:
-        return f"it listens at {min(map(str, others))}"
-    if local_cluster.had_other_former({user_folder(), Path(store.mds.path).parent.parent}, about):
-        return "another cluster had that address"
     return None
 
 
@@ -352,11 +274,10 @@ def _is_safe(base: Path) -> bool:
 
 
 def _is_served(endpoint: Endpoint) -> bool:
-    family = socket.AF_UNIX if endpoint.is_unix else socket.AF_INET
-    with socket.socket(family, socket.SOCK_STREAM) as probe:
+    with socket.socket(socket.AF_UNIX) as probe:
         probe.settimeout(CONNECT_TIMEOUT_S)
         try:
-            probe.connect(endpoint.path if endpoint.is_unix else (endpoint.host, endpoint.port))
+            probe.connect(endpoint.path)
         except TimeoutError:
             return True  # it lives, and has no time
         except OSError:

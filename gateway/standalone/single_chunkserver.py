@@ -5,17 +5,9 @@ import asyncio
 import contextlib
 import logging
 from dataclasses import replace
-from pathlib import Path
 
 from gateway.base.session import Session
-from gateway.chunkserver.identity import Identity
-from gateway.daemon.run_folder import (
-    chunkserver_socket,
-    find_store,
-    keep_former_address,
-    run_folder,
-    stores,
-)
+from gateway.daemon.run_folder import chunkserver_socket, find_store, run_folder
 from gateway.rpc.endpoint import Endpoint
 lazy from gateway.chunkserver.full_disk import with_space
 lazy from gateway.chunkserver.host import Host, Settings, open_engine
@@ -39,7 +31,6 @@ async def start(
     )
     page = Page()
     bound = await stack.enter_async_context(serving(metrics, page))
-    _avoid_other_cluster(settings.folder)
     mds_grpc = await _mds_grpc(session)
     settings = replace(settings, listen=listen, mds_grpc=mds_grpc, metrics=reached(bound))
     opened = await with_space(settings.folder, lambda: open_engine(settings))
@@ -48,13 +39,6 @@ async def start(
     stack.push_async_callback(host.stop)
     await host.start()
     return host
-
-
-def _avoid_other_cluster(folder: Path) -> None:
-    """A disk that has joined a cluster waits for its MDS, whatever else runs on this machine."""
-    ours = Identity(folder).record.cluster_uuid
-    if ours and any((about := one.about()) and about.is_other_than(ours) for one in stores()):
-        keep_former_address()
 
 
 async def _mds_grpc(session: Session) -> str:

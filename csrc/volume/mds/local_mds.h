@@ -21,15 +21,7 @@ unsigned cg_local_mds_find(struct cg_local_mds *out);
 // Whether the server is known to belong to another cluster than `identity`, which may be NULL.
 bool cg_local_mds_is_foreign(const struct cg_local_mds *local, struct cg_identity *identity);
 
-// Whether `grpc` can be the server's gRPC address: it is spelled as one that the server publishes,
-// or is "127.0.0.1:6701".
+// Whether `grpc` can be the server's gRPC address: it is spelled as one that the server publishes.
 bool cg_local_mds_has_grpc(const struct cg_local_mds *local, const char *grpc);
-
-// Returns the address list that a client uses for `named`. That is `named`, with one exception:
-// for "127.0.0.1:6700" it is `local->address` if no server listens on that port, exactly one runs
-// on this machine, and neither `identity`, its other addresses nor an earlier contact show that it
-// is another cluster. Blocks only while a listener on that port has a full queue, 2 s at most.
-const char *cg_local_mds_resolve(const char *named, struct cg_identity *identity,
-                                 struct cg_local_mds *local);
 
 #endif

@@ -44,6 +44,16 @@ void vol_takeover_fail(struct vol_takeover *takeover, int result, const char *fo
 
 // ---- The metadata server
 
+static const char *unreachable_hint(const struct cg_mds *mds) {
+    char address[CG_ENDPOINT_TEXT_MAX];
+    cg_endpoint_format(&mds->addresses[0], address, sizeof(address));
+    if (mds->count == 1 && strcmp(address, "127.0.0.1:6700") == 0) {
+        return "for the cluster on this machine, remove the address from mds=, COPYGATE_MDS and "
+               "the configuration file, or make its MDS listen at 127.0.0.1:6700";
+    }
+    return "check that one is running and that mds= is correct";
+}
+
 int vol_mds_failure(const struct cg_volume *volume, const struct cg_mds_call *call, int result,
                     char *error, size_t error_size) {
     const char *text = call->last_text;
@@ -55,10 +65,9 @@ int vol_mds_failure(const struct cg_volume *volume, const struct cg_mds_call *ca
         return result;
     }
     if (result != 0) {
-        snprintf(error, error_size,
-                 "%s: no metadata server responds: %s; check that one is running and that mds= is "
-                 "correct",
-                 volume->path, text[0] != '\0' ? text : strerror(-call->last_error));
+        snprintf(error, error_size, "%s: no metadata server responds: %s; %s", volume->path,
+                 text[0] != '\0' ? text : strerror(-call->last_error),
+                 unreachable_hint(&volume->client->mds));
         return result;
     }
     int number = cg_mds_status_errno(call->status);

@@ -7,7 +7,7 @@ from pathlib import Path
 from uuid import UUID
 
 from gateway import filestat
-from gateway.daemon import local_cluster, run_folder
+from gateway.daemon import local_cluster
 from gateway.mds.config import MdsConfig
 from gateway.rpc.endpoint import Endpoint, parse_endpoint
 
@@ -37,7 +37,7 @@ class Announcer:
             name = str(UUID(int=cluster << 64))[: local_cluster.ID_LENGTH]
             self._about = replace(self._about, cluster=name)
         if self._folder is not None and self._about != self._written:
-            local_cluster.publish(self._folder, self._about, run_folder.FORMER_MDS)
+            local_cluster.publish(self._folder, self._about)
             self._written = self._about
 
     def close(self) -> None:

@@ -15,7 +15,6 @@ from gateway.attach import request
 from gateway.daemon import run_folder as rf
 from gateway.errors import InvalidArgumentError, UnavailableError
 from gateway.iscsi import control
-from gateway.rpc.endpoint import Endpoint
 
 
 @pytest.fixture
@@ -24,7 +23,6 @@ def base(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     with tempfile.TemporaryDirectory(prefix="cg-", dir="/tmp") as folder:
         monkeypatch.setenv("COPYGATE_RUN_FOLDER", f"{folder}/run")
         monkeypatch.setattr(rf, "SYSTEM", Path(folder) / "system")
-        monkeypatch.setattr(rf, "_taken", set())
         yield Path(folder) / "run"
 
 
@@ -108,22 +106,6 @@ def test_the_only_store_is_found_and_of_several_none_is_guessed(base: Path, tmp_
         assert rf.the_store() == rf.Store(a.endpoint(rf.MDS), str(tmp_path / "a"))
         first.close()
         for folder in (a, b):
-            (folder.path / rf.MDS).unlink()
-
-
-def test_clients_that_name_the_former_address_find_the_store(
-    monkeypatch: pytest.MonkeyPatch, base: Path, tmp_path: Path
-) -> None:
-    with socket.socket() as tcp:
-        tcp.bind(("127.0.0.1", 0))
-        former = Endpoint(*tcp.getsockname())
-        monkeypatch.setattr(rf, "FORMER_MDS", former)
-        assert rf.asked_mds(str(former)) == str(former)  # there is no other
-        with rf.run_folder(tmp_path) as folder, served(folder):
-            assert rf.asked_mds(str(former)) == str(folder.endpoint(rf.MDS))
-            assert rf.asked_mds(f"{former},127.0.0.1:1") == f"{former},127.0.0.1:1"
-            tcp.listen()
-            assert rf.asked_mds(str(former)) == str(former)
             (folder.path / rf.MDS).unlink()
 
 
