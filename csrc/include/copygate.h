@@ -323,8 +323,7 @@ struct cg_volume_info {
 };
 
 // Like cg_volume_info, but writes exactly `out_size` bytes. Fields that the library does not know
-// are zero. Bindings that load symbols by name should call this function, because the exported
-// symbol "cg_volume_info" writes only the 72 bytes before `snapshot`. Non-blocking.
+// are zero. Bindings that load symbols by name must call this function. Non-blocking.
 CG_API void cg_volume_info_sized(const struct cg_volume *volume, struct cg_volume_info *out,
                                  size_t out_size);
 
@@ -586,8 +585,7 @@ struct cg_volume_stats {
 };
 
 // Like cg_volume_stats, but writes exactly `out_size` bytes. Fields that the library does not know
-// are zero. The exported symbol "cg_volume_stats" writes only the 104 bytes before
-// `served_requests`. Non-blocking.
+// are zero. Bindings that load symbols by name must call this function. Non-blocking.
 CG_API void cg_volume_stats_sized(const struct cg_volume *volume, struct cg_volume_stats *out,
                                   size_t out_size);
 

@@ -7,11 +7,6 @@
 #include <assert.h>
 #include <string.h>
 
-_Static_assert(offsetof(struct cg_volume_info, snapshot) == CG_ABI_VOLUME_INFO_MIN,
-               "the symbol cg_volume_info fills the fields before `snapshot`");
-_Static_assert(offsetof(struct cg_volume_stats, served_requests) == CG_ABI_VOLUME_STATS_MIN,
-               "the symbol cg_volume_stats fills the fields before `served_requests`");
-
 #if UINTPTR_MAX == UINT64_MAX // the numbers are those of 64-bit systems
 
 #define FIELD(type, field, offset)                                                                 \

@@ -12,10 +12,6 @@
 #define CG_ABI_CLIENT_OPTIONS_MIN (offsetof(struct cg_client_options, log_context) + sizeof(void *))
 #define CG_ABI_VOLUME_OPTIONS_MIN offsetof(struct cg_volume_options, on_event)
 
-// The bytes that the exported symbols without a size argument write.
-#define CG_ABI_VOLUME_INFO_MIN  72U
-#define CG_ABI_VOLUME_STATS_MIN 104U
-
 // Copies between two versions of a struct. Writes exactly `to_size` bytes, zeros where `from` is
 // shorter, and reads at most `from_size` bytes.
 void cg_abi_copy(void *to, size_t to_size, const void *from, size_t from_size);

@@ -2,7 +2,6 @@ nettle_dep = dependency('nettle')
 
 volume_sources = files(
   'abi.c',
-  'abi_symbols.c',
   'bases.c',
   'chunks/engine.c',
   'chunks/local/disk_read.c',

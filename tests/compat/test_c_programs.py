@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""C sources and binaries of the earlier releases work with the current header and library."""
+"""C sources and binaries of the latest release work with the current header and library."""
 
 import errno
 from collections.abc import Iterator
@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from compat.releases import RELEASES
 from support import cbinding
 from support.stack import Stack, temporary_stack
 from support.tools import run
@@ -31,40 +30,14 @@ def store(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Stack]:
         yield stack
 
 
-def output_of(program: Path, store: Stack) -> dict[str, int]:
-    return values(run(program, store.mds_address, "v", "v@first").stdout)
-
-
-def test_binary_of_46a71d0_is_not_accessed_beyond_its_structs(store: Stack, tmp_path: Path) -> None:
-    assert output_of(build(tmp_path, source="46a71d0", header="46a71d0"), store) == COMMON
-
-
-def test_binary_of_ae6f73d_runs_with_its_two_last_fields_untouched(
-    store: Stack, tmp_path: Path
-) -> None:
-    found = output_of(build(tmp_path, source="ae6f73d", header="ae6f73d"), store)
-    untouched = {"snapshot": UNINITIALISED, "served_requests": UNINITIALISED}
-    assert found == {**COMMON, "suspect": 0, **untouched}
-
-
-@pytest.mark.parametrize("header", RELEASES[2:])
-def test_binary_of_later_release_gets_every_field(store, tmp_path, header):
-    found = output_of(build(tmp_path, source="ae6f73d", header=header), store)
+@pytest.mark.parametrize(
+    ("header", "language"), [("2a18b7a1", "c17"), *(("current", name) for name in COMPILERS)]
+)
+def test_program_gets_every_field(store: Stack, tmp_path: Path, header: str, language: str) -> None:
+    program = build(tmp_path, header, COMPILERS[language])
+    found = values(run(program, store.mds_address, "v", "v@first").stdout)
     assert 0 < found.pop("served_requests") < UNINITIALISED
     assert found == {**COMMON, "snapshot": 1, "suspect": 0}
-
-
-@pytest.mark.parametrize("language", COMPILERS)
-@pytest.mark.parametrize("source", ["46a71d0", "ae6f73d"])
-def test_released_source_gets_every_field_with_current_header(
-    store: Stack, tmp_path: Path, source: str, language: str
-) -> None:
-    program = build(tmp_path, source=source, header="current", compiler=COMPILERS[language])
-    found = output_of(program, store)
-    if source == "ae6f73d":
-        assert (found.pop("snapshot"), found.pop("suspect")) == (1, 0)
-        assert 0 < found.pop("served_requests") < UNINITIALISED
-    assert found == COMMON
 
 
 @pytest.fixture

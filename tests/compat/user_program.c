@@ -1,9 +1,8 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
-// A user's program, valid as C99 and as C++: user_program MDS VOLUME [SNAPSHOT].
-// It uses the interface of 46a71d0, and with -DUSES_AE6F73D also what ae6f73d added. Each struct
-// ends at an inaccessible page, so the library crashes if it reads or writes beyond one. The
-// program prints "name value" lines.
+// A user's program, valid as C99 and as C++: user_program MDS VOLUME SNAPSHOT.
+// Each struct ends at an inaccessible page, so the library crashes if it reads or writes beyond
+// one. The program prints "name value" lines.
 #define _DEFAULT_SOURCE 1
 #include <assert.h>
 #include <poll.h>
@@ -123,7 +122,6 @@ static void describe(struct cg_volume *volume) {
     print("inflight", stats->inflight);
 }
 
-#ifdef USES_AE6F73D
 // Calls through pointers: a function's address must lead to the same result as its name.
 static void describe_snapshot(struct cg_volume *volume, const char *path) {
     void (*volatile get_info)(const struct cg_volume *, struct cg_volume_info *) = cg_volume_info;
@@ -143,9 +141,8 @@ static void describe_snapshot(struct cg_volume *volume, const char *path) {
     await_completion();
     assert(changes->result == 0 && changes->extent_count == 1);
 }
-#endif
 
-static void run(int argc, char **argv) {
+static void run(char **argv) {
     struct cg_client_options *options = GUARDED(cg_client_options, 0);
     options->struct_size = sizeof(*options);
     options->mode = mode;
@@ -157,19 +154,15 @@ static void run(int argc, char **argv) {
         get_state(volume);
     }
     describe(volume);
-    if (argc > 3) {
-#ifdef USES_AE6F73D
-        describe_snapshot(volume, argv[3]);
-#endif
-    }
+    describe_snapshot(volume, argv[3]);
     cg_client_destroy(client);
 }
 
 int main(int argc, char **argv) {
-    assert(argc >= 3 && pipe(completions) == 0);
+    assert(argc == 4 && pipe(completions) == 0);
     mode = CG_CLIENT_OWN_THREAD;
-    run(argc, argv);
+    run(argv);
     mode = CG_CLIENT_FOREIGN_LOOP;
-    run(argc, argv);
+    run(argv);
     return 0;
 }

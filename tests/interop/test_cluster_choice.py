@@ -103,7 +103,7 @@ def c_library(volume, options):
         reading = struct("cg_volume_options", path=path, flags=1)
         assert lib.cg_volume_open(client[0], reading, opened, ffi.NULL, 0) == 0
         info = ffi.new("struct cg_volume_info *")
-        lib.cg_volume_info(opened[0], info)
+        lib.cg_volume_info_sized(opened[0], info, ffi.sizeof(info[0]))
         return info.size
     finally:
         lib.cg_client_destroy(client[0])

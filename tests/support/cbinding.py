@@ -37,10 +37,8 @@ _OPERATORS: dict[type[ast.operator], Callable[[int, int], int]] = {
 _DIRECTIVE = re.compile(r"^\s*#(?:[^\n\\]|\\.)*(?:\\\n(?:[^\n\\]|\\.)*)*", re.MULTILINE)
 _ASSERT = re.compile(r"_Static_assert\([^;]*\);")
 _ATTRIBUTE = re.compile(r"__attribute__\(\(.*?\)\)\)?")
-# An inline function of copygate.h has an exported symbol of the same name, which cffi binds.
-_INLINE = re.compile(
-    r"^static inline (\w+ cg_volume_(?:info|stats)\([^{]*) \{[^}]*\}", re.MULTILINE
-)
+# The library has no symbols for the inline functions of copygate.h.
+_INLINE = re.compile(r"^static inline \w+ cg_volume_(?:info|stats)\([^{]*\{[^}]*\}", re.MULTILINE)
 _EXTERN_C = re.compile(r"extern \"C\" \{")
 
 _SYSTEM = "struct iovec { void *iov_base; size_t iov_len; };"
@@ -76,7 +74,7 @@ def declarations(header: Path) -> str:
     text = re.sub(r"#ifdef __cplusplus\n.*?#endif\n", "", text, flags=re.DOTALL)
     text = _DIRECTIVE.sub("", text)
     text = _ATTRIBUTE.sub("", _ASSERT.sub("", _EXTERN_C.sub("", text)))
-    text = _INLINE.sub(r"\1;", text).replace("CG_API ", "")
+    text = _INLINE.sub("", text).replace("CG_API ", "")
     return re.sub(r"\b[A-Z][A-Z0-9_]+\b", lambda m: str(numbers.get(m.group(), m.group())), text)
 
 

@@ -120,7 +120,7 @@ class Core:
 
     def epoch(self) -> int:
         info = _ffi.new("struct cg_volume_info *")
-        _lib.cg_volume_info(self.volume, info)
+        _lib.cg_volume_info_sized(self.volume, info, _ffi.sizeof(info[0]))
         return int(info.epoch)
 
     def state(

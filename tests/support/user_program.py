@@ -9,26 +9,18 @@ import gateway
 from support.tools import ROOT, run
 
 HEADERS = {
-    "46a71d0": ROOT / "tests/compat/headers/46a71d0.h.txt",
-    "ae6f73d": ROOT / "tests/compat/headers/ae6f73d.h.txt",
-    "f637c743": ROOT / "tests/compat/headers/f637c743.h.txt",
-    "40912317": ROOT / "tests/compat/headers/40912317.h.txt",
-    "a93e1b36": ROOT / "tests/compat/headers/a93e1b36.h.txt",
-    "de8bc43a": ROOT / "tests/compat/headers/a93e1b36.h.txt",  # unchanged
-    "266153f2": ROOT / "tests/compat/headers/266153f2.h.txt",
+    "2a18b7a1": ROOT / "tests/compat/headers/2a18b7a1.h.txt",
     "current": ROOT / "csrc/include/copygate.h",
 }
 _WARNINGS = ("-Wall", "-Wextra", "-Wpedantic", "-Wconversion", "-Wcast-qual", "-Werror")
 
 
-def build(
-    folder: Path, *, source: str, header: str, compiler: Sequence[str] = ("cc", "-O2")
-) -> Path:
-    """Returns the program. `source` is the release whose interface the program uses."""
+def build(folder: Path, header: str, compiler: Sequence[str] = ("cc", "-O2")) -> Path:
+    """Returns the program."""
     library = Path(gateway.__file__).parent
     shutil.copy(HEADERS[header], folder / "copygate.h")
     run(
-        *(*compiler, *_WARNINGS, f"-DUSES_{source.upper()}", f"-I{folder}"),
+        *(*compiler, *_WARNINGS, f"-I{folder}"),
         *(ROOT / "tests/compat/user_program.c", "-o", folder / "program"),
         *(f"-L{library}", f"-Wl,-rpath,{library}", "-lcopygate"),
     )
