@@ -130,20 +130,6 @@ static void write_server(FILE *out, const struct cg_chunkserver *server,
     write_metrics(out, metrics, sizeof(metrics) / sizeof(metrics[0]));
 }
 
-// These repeat other metrics under the names that existing dashboards and alerts use.
-static void write_aliases(FILE *out, const struct cg_chunkserver_stats *s) {
-    const struct metric metrics[] = {
-        {PREFIX "reads_total", "Read requests.", s->reads},
-        {PREFIX "writes_total", "Write requests.", s->writes},
-        {PREFIX "other_requests_total", "Other requests.", s->others},
-        {PREFIX "copies_receiving", "The same as snapshots_receiving.", s->copy.receiving},
-        {PREFIX "copies_sending", "The same as snapshots_sending.", s->copy.sending},
-        {PREFIX "mended_blocks_total", "The same as repaired_blocks_total.",
-         s->copy.repaired_blocks},
-    };
-    write_metrics(out, metrics, sizeof(metrics) / sizeof(metrics[0]));
-}
-
 // ---- How long things take
 
 static void write_latencies(FILE *out, const struct cg_chunkserver *server,
@@ -268,7 +254,6 @@ char *cg_metrics_answer(void *context) {
     }
     cg_collect_stats(server, &stats);
     write_server(out, server, &stats);
-    write_aliases(out, &stats);
     cg_rdma_write_metrics(out, PREFIX, &server->rdma_counts);
     write_latencies(out, server, &stats);
     write_copysets(out, server->store);

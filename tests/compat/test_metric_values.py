@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""The chunkserver metrics of 46a71d0 have their values and labels."""
+"""The chunkserver's metrics have their values and labels."""
 
 import urllib.request
 from collections.abc import Callable
@@ -22,7 +22,7 @@ def samples(stack: Stack, name: str) -> list[Sample]:
     return found
 
 
-def test_chunkserver_reports_the_metrics_of_46a71d0(stack_factory: Callable[..., Stack]) -> None:
+def test_chunkserver_reports_its_requests_and_copysets(stack_factory: Callable[..., Stack]) -> None:
     stack = stack_factory(replicas=3, chunkserver_options=("--wal-size", "64M"))
     stack.create_volume("v", "8M")
     with Client(stack.mds_address) as client, client.open_volume("v") as volume:
@@ -32,9 +32,10 @@ def test_chunkserver_reports_the_metrics_of_46a71d0(stack_factory: Callable[...,
     def values(name: str) -> list[float]:
         return [sample.value for sample in samples(stack, name)]
 
-    assert sum(values("writes_total")) >= 1
-    assert len(values("reads_total")) == len(values("other_requests_total")) == 3
-    for name in ("copies_receiving", "copies_sending", "mended_blocks_total"):
+    requests = samples(stack, "request_duration_seconds_count")
+    assert sum(one.value for one in requests if one.labels["operation"] == "write") >= 1
+    assert len(requests) == 3 * len(("read", "write", "other"))
+    for name in ("snapshots_receiving", "snapshots_sending", "repaired_blocks_total"):
         assert values(name) == [0, 0, 0]
     wait_until(lambda: values("copyset_role").count(3) == copysets, "a leader for each copyset")
     wait_until(lambda: sum(values("copyset_serves")) == copysets, "the leaders to serve")
