@@ -2,7 +2,6 @@
 """The loads that are compared in paired turns, and their targets."""
 
 import dataclasses
-import sys
 
 import pairs
 from block_loads import ALONE, NBDKIT, OURS, TGTD, Load, Results
@@ -112,16 +111,6 @@ _GROUPS = {
     "neighbours": (BESIDE, BESIDE_THREE),
 }
 PARTS = (*_GROUPS, *TABLES, *LOADS)
-_FORMER_NEIGHBOURS = (
-    *("quiet-beside-64k", "quiet-beside-4k", "quiet-beside-three", "quiet-reader"),
-    *("busy-64k", "busy-4k", "busy-three", "busy-beside-reader", "busy-beside-seldom"),
-    *("busy-beside-seldom-reader", "three-quiet-reader", "three-busy-beside-reader"),
-)
-_SUCCESSORS = {
-    **dict.fromkeys(("deployed", "deployed-disk", "deployed-tmpfs"), ISCSI),
-    "deployed-release": AGAINST_RELEASE,
-    **dict.fromkeys(_FORMER_NEIGHBOURS, "neighbours"),
-}
 
 _LOWEST = {
     **{(key, RELEASE): 0.97 for key in LOADS},
@@ -133,13 +122,6 @@ _LOWEST = {
     **{(f"{BESIDE}-{n}", ALONE): 0.5 for n in ("busy-reader", "three-busy")},
     **{(f"{BESIDE}-{n}", ALONE): 0.85 for n in ("seldom", "seldom-reader")},
 }
-
-
-def current_name(part: str) -> str:
-    """Replaces a part of an earlier release with its successor, and warns."""
-    if part in _SUCCESSORS:
-        print(f"warning: {_SUCCESSORS[part]} has replaced the part {part}", file=sys.stderr)
-    return _SUCCESSORS.get(part, part)
 
 
 def select(only: set[str]) -> list[str]:

@@ -227,7 +227,6 @@ def options() -> argparse.Namespace:
     )
     parser.add_argument("--strict", action="store_true", help="exit 1 if a target is missed")
     arguments = parser.parse_args()
-    arguments.only = ",".join(map(compare_loads.current_name, arguments.only.split(",")))
     if unknown := set(arguments.only.split(",")) - {"", *_PARTS}:
         parser.error(f"--only: unknown part {', '.join(sorted(unknown))}; --help lists the parts")
     return arguments

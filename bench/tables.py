@@ -173,11 +173,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("report", nargs="+", type=Path, help="further ones complete the first")
     parser.add_argument("--root", type=Path, default=ROOT, help="the checkout with the pages")
-    parser.add_argument("--keep", action="store_true", help=argparse.SUPPRESS)
-    parser.add_argument("--without", help=argparse.SUPPRESS)
     arguments = parser.parse_args()
-    if arguments.keep or arguments.without:
-        print("warning: --keep and --without have no effect; all rows are needed", file=sys.stderr)
     try:
         for name, text in render(read_reports(arguments.report), arguments.root).items():
             (arguments.root / name).write_text(text)

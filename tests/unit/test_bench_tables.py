@@ -74,11 +74,11 @@ def publish(bench, tmp_path, monkeypatch):
     for page in PAGES[:2]:
         (tmp_path / page).write_text((ROOT / page).read_text())
 
-    def run(*reports, options=()):
+    def run(*reports):
         files = [tmp_path / f"{number}.json" for number in range(len(reports))]
         for file, content in zip(files, reports, strict=True):
             file.write_text(json.dumps(content))
-        words = [*options, "--root", str(tmp_path), *map(str, files)]
+        words = ["--root", str(tmp_path), *map(str, files)]
         monkeypatch.setattr(sys, "argv", ["tables.py", *words])
         bench.tables.main()
         return [(tmp_path / page).read_text() for page in PAGES]
@@ -167,15 +167,6 @@ def test_only_the_same_build_and_machine_can_complete_a_report(report, publish):
         with pytest.raises(SystemExit, match="mixed"):
             publish(report, rest | {"machine": rest["machine"] | {name: "other"}})
     assert publish(report, rest) == whole
-
-
-def test_former_parts_and_options_are_accepted_with_a_warning(bench, report, publish, capsys):
-    compared = bench.compare_loads
-    assert publish(report, options=["--keep", "--without", "large"]) == publish(report)
-    assert SMALL_READS in compared.select({compared.current_name("deployed-disk")})
-    assert "beside-seldom" in compared.select({compared.current_name("busy-beside-seldom")})
-    assert compared.current_name("nbd") == "nbd"
-    assert capsys.readouterr().err.count("warning:") == 3
 
 
 def test_no_page_changes_if_one_lacks_its_place(report, publish, tmp_path):
