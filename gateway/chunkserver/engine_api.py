@@ -5,8 +5,6 @@ bring another."""
 from collections.abc import Mapping, Sequence
 from typing import Literal, NamedTuple, Protocol
 
-from gateway._tuples import fixed_length
-
 Change = Literal["add-learner", "promote", "remove", "force", "demote"]
 
 
@@ -67,7 +65,6 @@ class Member(NamedTuple):
     learner: bool
 
 
-@fixed_length(attributes={"answered": False, "left_bytes": None, "sent_bytes": None})
 class Progress(NamedTuple):
     """A member as its leader sees it."""
 
@@ -86,7 +83,6 @@ class Progress(NamedTuple):
     """Of the state, in this round of its copy. None: it needs no copy."""
 
 
-@fixed_length(attributes={"incomplete": False, "last_term": 0})
 class Copyset(NamedTuple):
     """A replica on this chunkserver."""
 
@@ -126,23 +122,6 @@ class Transport(NamedTuple):
     detail: str
 
 
-@fixed_length(
-    attributes={
-        "log_position": 0,
-        "room_bytes": 0,
-        "free_inodes": 0,
-        "total_inodes": 0,
-        "shortage": 0,
-        "highest_chunk": 0,
-        "transport": None,
-    },
-    aliases={
-        "copies_receiving": "snapshots_receiving",
-        "copies_sending": "snapshots_sending",
-        "mended_blocks": "repaired_blocks",
-        "mended_chunks": "repaired_chunks",
-    },
-)
 class Stats(NamedTuple):
     """Counters since the start, and the state of log and disk; sizes in bytes."""
 

@@ -67,8 +67,7 @@ class BusyVolume:
         self.served += self.clients
 
     def stats(self) -> VolumeStats:
-        zeros = VolumeStats(*[0] * len(VolumeStats._fields))
-        return zeros._replace(served_requests=self.served)
+        return VolumeStats(*[0] * len(VolumeStats._fields), self.served)
 
 
 def test_nobody_works_while_it_rests_and_an_error_stops_nobody_else() -> None:

@@ -15,7 +15,7 @@ def led(others, **changes):
     """Member 1 leads. One letter for each further member: Current, Dead, Behind, Snapshot; lower
     case for a learner."""
     progress = tuple(
-        Progress(i, c.islower(), 7 if c in "Bb" else 8, 0, c == "S", answered=c not in "Dd")
+        Progress(i, c.islower(), 7 if c in "Bb" else 8, 0, c == "S", c not in "Dd", None, None)
         for i, c in enumerate(others, 2)
     )
     members = (Member(1, learner=False), *(Member(p.id, p.learner) for p in progress))

@@ -36,7 +36,7 @@ from gateway.proto import cluster_pb2
 
 SCRUB = Scrub(*[0] * len(Scrub._fields))._replace(rate=16 << 20)
 STATS = Stats(*[0] * len(Stats._fields))._replace(
-    capacity_bytes=1 << 40, free_bytes=1 << 39, room_bytes=1 << 39, scrub=SCRUB
+    capacity_bytes=1 << 40, free_bytes=1 << 39, room_bytes=1 << 39, scrub=SCRUB, transport=None
 )
 
 
@@ -679,7 +679,18 @@ async def test_a_new_leader_is_reported_at_once(tmp_path: Path) -> None:
     async with running(mds, engine, tmp_path):
         await eventually(lambda: mds.last.assignment_revision == mds.revision)
         heard = len(mds.heard)
-        others = (Progress(5, learner=False, match=4, heard_ms_ago=20, copying=True),)
+        others = (
+            Progress(
+                5,
+                learner=False,
+                match=4,
+                heard_ms_ago=20,
+                copying=True,
+                answered=False,
+                left_bytes=None,
+                sent_bytes=None,
+            ),
+        )
         engine.replicas[1, 2] = replica(
             1, 2, 1, term=8, members=(FIRST, Member(5, learner=True)), members_index=6,
             members_committed=False, progress=others,
