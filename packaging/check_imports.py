@@ -16,7 +16,7 @@ CLI = "gateway.cli"
 LIBRARY: tuple[str, ...] = ("gateway.api", "gateway.backup", "gateway.base", "gateway.health")
 LIBRARY += ("gateway.images", "gateway.library", "gateway.transfer", "gateway.volumes")
 NOT_IN_LIBRARY = {"print", "sys.argv", "sys.exit", "signal.signal", "os.nice", "asyncio.run"}
-# This released module defines two functions that change the process. Only commands call them.
+# This module defines two functions that change the process. Only commands call them.
 FOR_COMMANDS = "gateway.backup.streams"
 NOT_IN_LIBRARY |= {"end_at_once", "yield_processor"}
 # nbdkit's plugins cannot import gateway.filestat, and the `entry` of a listing is no Path.

@@ -12,7 +12,8 @@ lazy from datetime import datetime
 lazy from threading import Event
 
 from gateway import cancellation
-from gateway.api.backups import STREAMS, Backups
+from gateway.api.backup_restoring import STREAMS
+from gateway.api.backups import Backups
 from gateway.backup.operations.results import CreatedBackup
 from gateway.errors import (
     CopygateError,

@@ -11,7 +11,7 @@ lazy from collections.abc import Sequence
 lazy from threading import Event
 
 from gateway import cancellation, filestat
-from gateway.api.backup_restoring import STREAMS, STREAMS_MAX, Restoring, check_start
+from gateway.api.backup_restoring import STREAMS, Restoring, check_start
 from gateway.client._capabilities import Capability
 from gateway.errors import (
     CopygateError,
@@ -38,8 +38,6 @@ lazy from gateway.volume_rules import Operation
 lazy from gateway.volumes import namespace, permission
 lazy from gateway.volumes.names import MARK, listed, volume_path
 lazy from gateway.volumes.retention import parse_keep
-
-__all__ = ["DAY_S", "RATE_MIN", "STREAMS", "STREAMS_MAX", "Backups"]
 
 DAY_S = 86_400
 RATE_MIN = 64 << 10

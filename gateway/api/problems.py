@@ -13,8 +13,6 @@ from gateway.health.faults import Problem
 from gateway.health.status import Status
 from gateway.units import format_period
 
-__all__ = ["SHOWN", "SLOW", "UNEVEN", "Problem", "Report", "check"]
-
 SLOW = timedelta(hours=1)
 """A change that takes longer is shown as a warning."""
 UNEVEN = 0.05

@@ -26,15 +26,8 @@ from gateway.health.volumes import conditions
 from gateway.iscsi.export_records import list_exports
 from gateway.proto.nameserver2_pb2 import SnapshotSchedule
 from gateway.security.identity import find
-from gateway.transfer.replication import (
-    FOLDER,
-    PART,
-    Site,
-    Transfer,
-    replica_path,
-    states,
-    taken,
-)
+from gateway.transfer.replication import FOLDER, Site, Transfer, replica_path, states, taken
+from gateway.unfinished import PART
 from gateway.units import parse_period, parse_size
 from gateway.volumes import namespace
 from gateway.volumes.jobs import JobLog

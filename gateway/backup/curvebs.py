@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 from google.protobuf.message import DecodeError
 
 from gateway.backup.layout import Part, Piece
-from gateway.backup.repository import Backup
+from gateway.backup.records import Backup
 from gateway.backup.target import Target
 from gateway.errors import InvalidArgumentError, StorageError
 from gateway.proto.snapshotclone_pb2 import ChunkMap

@@ -12,8 +12,9 @@ from dataclasses import fields, replace
 from datetime import UTC, datetime
 
 from gateway.backup.detached import detached
-from gateway.backup.records import RESTORE
-from gateway.backup.repository import Backup, Plan, Repository, new_id
+from gateway.backup.names import new_id
+from gateway.backup.records import RESTORE, Backup, Plan
+from gateway.backup.repository import Repository
 from gateway.errors import CopygateError, NotFoundError, OperationCancelledError
 
 log = logging.getLogger(__name__)

@@ -8,7 +8,8 @@ from datetime import datetime
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from gateway.backup.target import Found, Target
+    from gateway.backup.store import Found
+    from gateway.backup.target import Target
 
 _ID = r"(\d{8}T\d{6}Z-[0-9a-f]{6})"
 _NAMES = {

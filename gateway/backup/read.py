@@ -1,54 +1,15 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Backups are restored, and looked at whether they could be."""
+"""Checks whether backups could be restored."""
 
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 
-from gateway.backup.hold import REPEAT_S, held
-from gateway.backup.layout import Piece, Source
-from gateway.backup.repository import Backup, Repository
+from gateway.backup.layout import Piece
+from gateway.backup.repository import Repository
 from gateway.base.streams import parallel
 from gateway.errors import NotFoundError, StorageError
-lazy from gateway.core import Volume
-
-__all__ = ["REPEAT_S", "Fault", "held", "restore", "verify"]
-
-
-def restore(
-    repository: Source,
-    backup: Backup,
-    volume: Volume,
-    *,
-    streams: int,
-    report: Callable[[int], None],
-    on_damage: Callable[[Piece, NotFoundError | StorageError], None] | None = None,
-) -> int:
-    """Writes a backup to a volume that is all zeros; returns how many bytes.
-
-    With `on_damage`, a missing or damaged piece is passed to it, from any thread, and skipped.
-    """
-
-    def write(piece: Piece) -> int:
-        try:
-            content = memoryview(repository.content(piece))
-        except (NotFoundError, StorageError) as error:
-            if on_damage is None:
-                raise
-            on_damage(piece, error)
-            return 0
-        for part in piece.parts:
-            volume.pwrite(content[part.start : part.start + part.length], part.offset)
-        return sum(part.length for part in piece.parts)
-
-    pieces = repository.pieces(backup.id)
-    written = 0
-    for count, length in enumerate(parallel(write, pieces, streams), 1):
-        written += length
-        report(100 * count // len(pieces))
-    volume.flush()
-    return written
 
 
 @dataclass(frozen=True, slots=True)

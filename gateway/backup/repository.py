@@ -13,18 +13,15 @@ from dataclasses import asdict, dataclass, replace
 from datetime import UTC, datetime, timedelta
 
 from gateway.backup import history, layout
-from gateway.backup.about import ABOUT, FORMAT, open_target
+from gateway.backup.about import open_target
 from gateway.backup.damage import Damage
 from gateway.backup.history import in_order
-from gateway.backup.names import is_id, new_id, ours, owner
+from gateway.backup.names import is_id, ours, owner
 from gateway.backup.records import Backup, Plan
 from gateway.backup.seal import Seal
-from gateway.backup.target import Found, Target
+from gateway.backup.store import Found
+from gateway.backup.target import Target
 from gateway.errors import BusyError, InvalidArgumentError, NotFoundError, StorageError
-
-__all__ = [
-    "ABOUT", "FORMAT", "SILENT", "Backup", "Orphans", "Plan", "Repository", "in_order", "new_id",
-]  # fmt: skip
 
 log = logging.getLogger(__name__)
 

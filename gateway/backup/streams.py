@@ -1,12 +1,8 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""How a command's process runs a backup, and the released names of gateway.base.streams."""
+"""How a command's process runs a backup."""
 
 import os
 import signal
-
-from gateway.base.streams import Rate, parallel, workers
-
-__all__ = ["Rate", "end_at_once", "parallel", "workers", "yield_processor"]
 
 
 def yield_processor() -> None:

@@ -8,21 +8,8 @@ from functools import partial
 from gateway.backup import location, s3_settings
 from gateway.backup.detached import DetachedStore
 from gateway.backup.directory import Directory
-from gateway.backup.s3 import FIRST_PATIENCE, PATIENCE, Bucket, Clients
-from gateway.backup.s3_errors import FULL
-from gateway.backup.s3_settings import ENDPOINTS
-from gateway.backup.store import Found, Store, UnansweredError
-
-__all__ = [
-    "ENDPOINTS",
-    "FIRST_PATIENCE",
-    "FULL",
-    "OURS",
-    "PATIENCE",
-    "Found",
-    "Target",
-    "UnansweredError",
-]
+from gateway.backup.s3 import Bucket, Clients
+from gateway.backup.store import Found, Store
 
 OURS = ("backups", "maps", "pieces", "unfinished", "deleted", "damaged", "history")
 

@@ -8,7 +8,8 @@ from typing import Any, cast
 
 import click
 
-from gateway.api.backups import STREAMS, STREAMS_MAX, Backups
+from gateway.api.backup_restoring import STREAMS, STREAMS_MAX
+from gateway.api.backups import Backups
 from gateway.cli.app import App
 lazy from gateway.config.environment import check_backup_variables
 

@@ -43,8 +43,6 @@ from gateway.records import PAGE, Snapshot, Volume, check_range, describe_client
 from gateway.rpc.curvebs import RECYCLE_BIN, ROOT_OWNER, sign
 lazy from gateway.proto.calls import AsyncCall
 
-__all__ = ["PAGE", "MdsClient", "Snapshot", "SnapshotPage", "Volume", "Volumes", "describe_client"]
-
 DEFAULT_OWNER = "copygate"
 _METHODS: list[MethodDescriptor] = [
     method

@@ -16,7 +16,6 @@ import grpc.aio
 from google.protobuf.message import DecodeError, Message
 
 from gateway import releases
-from gateway.client.link import REPLY_MAX as REPLY_MAX  # noqa: PLC0414 - its former location
 from gateway.client.link import Link
 from gateway.client.listed import further_servers
 from gateway.daemon.backoff import Backoff

@@ -118,16 +118,6 @@ def _cluster(status: Status) -> list[str]:
     return found or ["wait for the replicas to catch up: copygate copyset list --unhealthy"]
 
 
-def keepers_away(status: Status) -> Iterator[tuple[str, str]]:
-    """Yields each metadata server or etcd member that has a problem, and the problem."""
-    for server in status.metadata_servers:
-        if server.problem:
-            yield f"the metadata server at {server.address}", server.problem
-    for member in status.etcd:
-        if member.problem:
-            yield f"the etcd member at {member.address}", member.problem
-
-
 def _metadata(status: Status) -> Iterator[str]:
     if status.not_fit:
         yield "start the correct metadata server, or run: copygate mds recover"

@@ -48,8 +48,6 @@ from gateway.units import format_size
 lazy from gateway.client.link import identity_for
 lazy from gateway.health import expiry
 
-__all__ = ["MISSED_SHOWN", "Status", "describe", "describe_pools", "status"]
-
 MISSED_SHOWN = 5
 NEARLY_FULL_SHOWN = 3
 

@@ -13,8 +13,8 @@ from gateway import filestat
 from gateway.base.progress import Monitor
 from gateway.errors import NotFoundError
 from gateway.images import archives, compression, containers, formats, qemu
-from gateway.images.disk import Disk, data_runs
-from gateway.images.errors import FORCE_RAW, ImageError, damaged, naming
+from gateway.images.disk import Disk
+from gateway.images.errors import FORCE_RAW, ImageError, damaged
 from gateway.images.formats import FIXED_VHD, HEAD_BYTES, RAW, SECTOR, SIZE_MIN, Format
 from gateway.images.streams import File, Stream, descriptor_of, read_pipe, spool
 
@@ -55,20 +55,6 @@ def open_source(
     """Detects the format unless it is `wanted`. Raises ImageError for an unusable image."""
     with contextlib.ExitStack() as stack:
         yield _Opener(stack, wanted, monitor, allow_backing).open(image)
-
-
-def measure(image: Path, wanted: Format | None, *, allow_backing: bool) -> tuple[str, int, int]:
-    """The format of an image, the size of its disk and the size of the data in it."""
-    with naming(str(image)):
-        check_source(image)
-        with open_source(image, wanted, Monitor(), allow_backing=allow_backing) as source:
-            if isinstance(source.content, Disk):
-                return source.format, source.content.size, source.content.data_bytes()
-            size = data_bytes = 0
-            for piece in source.content:
-                size += len(piece)
-                data_bytes += sum(len(run) for _, run in data_runs(piece, 0))
-            return source.format, size, data_bytes
 
 
 class _Opener:

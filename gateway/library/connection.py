@@ -26,6 +26,7 @@ from gateway.config.client import DEFAULT_OWNER, Settings, complete
 from gateway.health import health
 from gateway.health.activity import Activity, VolumeLoad, recent_activity, volume_load
 from gateway.health.machines import Machine
+from gateway.health.status import Status
 from gateway.library.filesystems import FileSystems
 from gateway.report.gather import daily_report
 from gateway.report.result import DailyReport
@@ -71,7 +72,7 @@ class Connection:
         """Backs up and prunes as `copygate backup run` does. Test `ok` in the result."""
         return run_backups(self._session, job, progress=progress, cancel=cancel, notice=notice)
 
-    def status(self) -> health.Status:
+    def status(self) -> Status:
         """The health, capacity and servers of the cluster."""
         return health.status(self._session)
 

@@ -2,14 +2,12 @@
 """The server's side of the TLS relay: the socket between the two, and the relay's process."""
 
 import asyncio
-import contextlib
 import logging
 import os
 import socket
 import subprocess
 import sys
 import tempfile
-from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -154,25 +152,3 @@ class RelayProcess:
         except subprocess.TimeoutExpired:
             process.kill()
             await asyncio.to_thread(process.wait)
-
-
-@contextlib.asynccontextmanager
-async def relayed(
-    session: Session,
-    export: Export,
-    sock: socket.socket,
-    tls: Tls,
-    *,
-    log_level: str,
-    audit_log: Path | None = None,
-) -> AsyncIterator[socket.socket]:
-    """Requires TLS at `sock`. Yields the socket at which the server must listen instead."""
-    sockets = Sockets.behind(sock)
-    try:
-        async with RelayProcess(
-            session, export, sockets, tls, log_level=log_level, audit_log=audit_log
-        ):
-            yield sockets.private
-    finally:
-        sockets.private.close()
-        os.close(sockets.private_path)

@@ -36,16 +36,15 @@ from gateway.errors import (
 )
 from gateway.proto.cluster_pb2 import SetBlockSizeRequest
 from gateway.transfer.steps import Step, Steps
-from gateway.unfinished import PART as PART  # noqa: PLC0414
-from gateway.unfinished import REPLICAS, REPLICATION
+from gateway.unfinished import PART, REPLICAS, REPLICATION
 from gateway.volume_rules import Operation
 from gateway.volumes import namespace, permission, rewriting, scanning, snapshots
 from gateway.volumes.names import MARK, torn_warning
 from gateway.volumes.writing import open_for_writing
-lazy from gateway.client.mds import Volume as VolumeRecord
 lazy from gateway.mds.volumes.schedule import expired
 lazy from gateway.proto.nameserver2_pb2 import SnapshotSchedule
 lazy from gateway.records import Snapshot
+lazy from gateway.records import Volume as VolumeRecord
 
 FOLDER = REPLICAS
 KEEP, LAST = "-keep", "-last"

@@ -18,13 +18,14 @@ from support.up import Up
 
 from gateway.api.backups import Backups
 from gateway.api.volumes import Volumes
+from gateway.backup.about import ABOUT
+from gateway.backup.names import new_id
 from gateway.backup.operations import plan as backup_plan
 from gateway.backup.operations.results import BackupInfo
-from gateway.backup.repository import ABOUT, new_id
 from gateway.base.session import Session
-from gateway.client.mds import Snapshot
 from gateway.errors import InvalidArgumentError, OperationCancelledError
 from gateway.proto import cluster_pb2 as cl
+from gateway.records import Snapshot
 from gateway.volumes import snapshots
 
 MIB = 1 << 20

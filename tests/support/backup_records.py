@@ -6,7 +6,8 @@ from typing import Any
 
 from gateway.backup.history import next_origin
 from gateway.backup.layout import Part, Piece
-from gateway.backup.repository import Backup, Plan, Repository
+from gateway.backup.records import Backup, Plan
+from gateway.backup.repository import Repository
 
 
 def backup_id(number: int) -> str:

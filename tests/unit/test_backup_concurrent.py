@@ -16,7 +16,8 @@ from support.backup_records import backup_id
 from support.memory_target import MemoryTarget
 
 from gateway.backup.layout import Part, Piece
-from gateway.backup.repository import Backup, Plan, Repository
+from gateway.backup.records import Backup, Plan
+from gateway.backup.repository import Repository
 from gateway.errors import StorageError
 
 DAY = timedelta(days=1)

@@ -10,8 +10,10 @@ from hypothesis import strategies as st
 
 from gateway.api import system_files
 from gateway.api.backups import Backups
+from gateway.backup.names import new_id
 from gateway.backup.operations.prune import Policy
-from gateway.backup.repository import Backup, Plan, Repository, new_id
+from gateway.backup.records import Backup, Plan
+from gateway.backup.repository import Repository
 from gateway.backup.target import Target
 from gateway.base.session import Session
 from gateway.health import scrub

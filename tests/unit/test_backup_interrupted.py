@@ -17,9 +17,12 @@ from obstore.store import MemoryStore
 from support.backup_records import backup_id
 from support.memory_target import MemoryTarget, MemoryVolume
 
-from gateway.backup import read
+from gateway.backup import hold
+from gateway.backup.about import ABOUT
 from gateway.backup.layout import Range
-from gateway.backup.repository import ABOUT, Backup, Plan, Repository, new_id
+from gateway.backup.names import new_id
+from gateway.backup.records import Backup, Plan
+from gateway.backup.repository import Repository
 from gateway.backup.target import Target
 from gateway.backup.write import NOTE_PIECES, Writer
 from gateway.errors import BusyError, NotFoundError, StorageError
@@ -49,6 +52,13 @@ class Life:
 
 
 _PLAN_NUMBERS = itertools.count()
+
+
+def restore(repository: Repository, backup: Backup, volume: MemoryVolume) -> None:
+    for piece in repository.pieces(backup.id):
+        content = memoryview(repository.content(piece))
+        for part in piece.parts:
+            volume.pwrite(content[part.start : part.start + part.length], part.offset)
 
 
 def back_up(
@@ -135,7 +145,7 @@ def test_a_backup_that_died_goes_on_and_leaves_nothing() -> None:
         for name, content in ((repository.ids()[0], before), (last.id, after)):
             restored = MemoryVolume(bytes(SIZE), BLOCK)
             found = repository.backup(name)
-            read.restore(repository, found, restored, streams=2, report=lambda _: None)
+            restore(repository, found, restored)
             assert restored.content == content, f"after {requests} requests"
         swept = repository.sweep(timedelta(days=1))
         # What is written again after an interruption replaces itself.
@@ -189,12 +199,12 @@ def test_what_is_being_restored_is_not_pruned() -> None:
     backup = back_up(store, 1, content, None)
     repository = Repository(MemoryTarget(store, lambda: None), None)
     restored = MemoryVolume(bytes(SIZE), BLOCK)
-    with read.held(repository, backup):
+    with hold.held(repository, backup):
         repository.mark_deleted([backup.id])
         assert repository.sweep(timedelta(days=1)).needed == [backup.id]
-        read.restore(repository, backup, restored, streams=2, report=lambda _: None)
+        restore(repository, backup, restored)
     assert restored.content == content.content
-    with pytest.raises(NotFoundError), read.held(repository, backup):
+    with pytest.raises(NotFoundError), hold.held(repository, backup):
         pass
     repository.sweep(timedelta(days=1))
     assert not repository.names("pieces")

@@ -11,7 +11,9 @@ from random import Random
 import pytest
 from support.backup_records import add, record
 
-from gateway.backup.repository import ABOUT, Plan, Repository
+from gateway.backup.about import ABOUT
+from gateway.backup.records import Plan
+from gateway.backup.repository import Repository
 from gateway.backup.seal import Seal, read_key
 from gateway.backup.target import Target
 from gateway.errors import AccessError, ConfigError, InvalidArgumentError, StorageError

@@ -9,7 +9,8 @@ from support.backup_records import add, backup_id, record
 from support.tools import copygate
 
 from gateway.api.backups import Backups
-from gateway.backup.repository import ABOUT, Repository
+from gateway.backup.about import ABOUT
+from gateway.backup.repository import Repository
 from gateway.backup.target import Target
 from gateway.base.session import Session
 from gateway.errors import AccessError, InvalidArgumentError, NotFoundError

@@ -13,7 +13,8 @@ import pytest
 
 from gateway.backup.repository import Repository
 from gateway.backup.s3_settings import INSTANCE_CREDENTIALS
-from gateway.backup.target import Target, UnansweredError
+from gateway.backup.store import UnansweredError
+from gateway.backup.target import Target
 from gateway.config.environment import check_backup_variables
 from gateway.errors import AccessError, ConfigError, InvalidArgumentError
 

@@ -15,8 +15,9 @@ from gateway.backup.history import next_origin
 from gateway.backup.operations import plan as backup_plan
 from gateway.backup.operations import volume_pools
 from gateway.backup.operations.results import CreatedBackup, backup_info
-from gateway.backup.repository import Backup, Plan, Repository
-from gateway.backup.target import UnansweredError
+from gateway.backup.records import Backup, Plan
+from gateway.backup.repository import Repository
+from gateway.backup.store import UnansweredError
 from gateway.backup.write import Writer, kept_alive
 from gateway.base.progress import Monitor
 from gateway.base.session import Session

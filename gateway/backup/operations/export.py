@@ -10,7 +10,7 @@ from gateway.images import target
 from gateway.images.disk import Disk
 from gateway.images.volume import read_chunks
 lazy from gateway.backup.layout import Source
-lazy from gateway.backup.repository import Backup
+lazy from gateway.backup.records import Backup
 lazy from gateway.base.progress import Monitor
 lazy from gateway.images.formats import Format
 

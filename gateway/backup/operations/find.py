@@ -7,7 +7,8 @@ lazy from datetime import datetime
 from gateway.errors import InvalidArgumentError, NotFoundError
 from gateway.health.condition import is_late
 from gateway.volumes.names import volume_path
-lazy from gateway.backup.repository import Backup, Repository
+lazy from gateway.backup.records import Backup
+lazy from gateway.backup.repository import Repository
 
 
 def find(repository: Repository, name: str) -> Backup:

@@ -9,7 +9,9 @@ from datetime import UTC, datetime
 
 from gateway.backup.history import position
 from gateway.backup.layout import Range, union
-from gateway.backup.repository import Plan, Repository, new_id
+from gateway.backup.names import new_id
+from gateway.backup.records import Plan
+from gateway.backup.repository import Repository
 from gateway.errors import CopygateError, NotFoundError, StorageError
 from gateway.volumes import namespace, scanning, snapshots
 from gateway.volumes.names import MARK

@@ -10,8 +10,9 @@ from functools import partial
 from gateway.backup.groups import complete_sets
 from gateway.backup.operations.find import refuse_ambiguous, select
 from gateway.backup.operations.results import Pruned, backup_info
-from gateway.backup.repository import Backup, Orphans, Repository
-from gateway.backup.target import Found
+from gateway.backup.records import Backup
+from gateway.backup.repository import Orphans, Repository
+from gateway.backup.store import Found
 from gateway.errors import InvalidArgumentError, NoSpaceError, NotFoundError, StorageError
 from gateway.mds.volumes.schedule import expired
 from gateway.proto.nameserver2_pb2 import SnapshotSchedule

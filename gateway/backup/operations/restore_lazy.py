@@ -31,7 +31,7 @@ from gateway.volumes import namespace
 from gateway.volumes.names import volume_path
 from gateway.volumes.restore_state import SOURCE
 lazy from gateway.backup.layout import Piece, Source
-lazy from gateway.backup.repository import Backup
+lazy from gateway.backup.records import Backup
 lazy from gateway.backup.salvage import Salvage
 lazy from gateway.base.progress import Monitor
 lazy from gateway.base.session import Session

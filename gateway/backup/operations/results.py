@@ -6,7 +6,7 @@ from datetime import datetime
 from uuid import UUID
 
 from gateway.base.results import NOT_IN_JSON, json_key
-lazy from gateway.backup.repository import Backup
+lazy from gateway.backup.records import Backup
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,6 +6,7 @@ from typing import Any
 
 from gateway.cli import status
 from gateway.health import advice, health
+from gateway.health.status import Status
 from gateway.proto import cluster_pb2 as cl
 
 
@@ -14,7 +15,7 @@ def described(
     counted: dict[str, int],
     seen: dict[str, str] | None = None,
     **more: Any,
-) -> health.Status:
+) -> Status:
     """The status of a cluster with three replicas; ``seen`` are its metadata servers."""
     summary = {"copysets": 8, "leaderless": 0, "without_majority": 0, "degraded": 0, "changing": 0}
     response = cl.ClusterStatusResponse(
