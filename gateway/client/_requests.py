@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Requests of which the library needs more than the released methods of MdsClient offer."""
+"""Requests that several modules send, and that no method of MdsClient builds for all of them."""
 
 import contextlib
 from typing import TYPE_CHECKING

@@ -298,11 +298,6 @@ class MdsClient:
         snapshots, unless they are to go with it."""
         await self.call(_requests.delete_request(path, with_snapshots=with_snapshots))
 
-    async def purge(self, recycled_name: str) -> None:
-        """Destroys a deleted volume for good; ``recycled_name`` is its name in list_deleted."""
-        name = recycled_name.removeprefix(f"/{RECYCLE_BIN}/")
-        await self.call(_requests.purge_request(f"/{RECYCLE_BIN}/{name}"))
-
     async def recover(self, path: str, *, volume_id: int = 0) -> None:
         """Brings a deleted volume back to ``path``, where it was; with several, the one deleted
         last (on CurveBS, created last), or the one with ``volume_id``."""
@@ -427,16 +422,6 @@ class MdsClient:
         kind = ns.ProtectSnapShotRequest if protected else ns.UnprotectSnapShotRequest
         await self.call(kind(snapFileName=path))
 
-    async def change_owner(self, path: str, new_owner: str) -> None:
-        """Gives a volume or an empty folder away; only root may."""
-        request = ns.ChangeOwnerRequest(fileName=path, newOwner=new_owner, rootOwner=self.owner)
-        await self.call(request)
-
-    async def raise_epoch(self, path: str) -> int:
-        """Takes a volume over: whoever has it open for writing is fenced. Returns the epoch."""
-        response = await self.call(ns.IncreaseFileEpochRequest(fileName=path))
-        return response.fileInfo.epoch
-
     async def shared_state(self, path: str) -> tuple[int, bytes]:
         """The revision and the bytes that those who have the volume open share; (0, b"") if nobody
         ever set them."""
@@ -479,22 +464,14 @@ class MdsClient:
         """An export with its secrets."""
         return (await self.call(ex.GetExportRequest(iqn=iqn))).export
 
-    async def former_export(self, path: str) -> iscsi_pb2.ExportRecord | None:
-        """The settings for a new export of a volume, see GetExportRequest.former_of."""
-        return await _requests.get_former_export(self, _absolute(path))
-
-    async def put_export(self, record: iscsi_pb2.ExportRecord, expected_revision: int) -> int:
-        """Makes (``expected_revision`` 0) or replaces an export; returns its new revision.
-        BusyError: it has another revision than the expected one."""
-        return (await self.change_export(record, expected_revision)).revision
-
     async def change_export(
         self,
         record: iscsi_pb2.ExportRecord,
         expected_revision: int,
         choose_lun_of: str | None = None,
     ) -> ex.PutExportResponse:
-        """As put_export. The server gives the volume ``choose_lun_of`` a number that no other
+        """Makes (``expected_revision`` 0) or replaces an export. BusyError: it has another revision
+        than the expected one. The server gives the volume ``choose_lun_of`` a number that no other
         volume has had."""
         request = ex.PutExportRequest(
             record=record, expected_revision=expected_revision, choose_lun_of=choose_lun_of
@@ -554,9 +531,6 @@ class MdsClient:
             for address, value in sorted(self._servers.standbys.items())
         ]
         return [leader, *standbys, *others]
-
-    async def report_file_service(self, report: daemons_pb2.FileServiceReport) -> None:
-        await self.call(report)
 
     async def status(self) -> cl.ClusterStatusResponse:
         return await self.call(cl.ClusterStatusRequest())
@@ -657,12 +631,6 @@ class MdsClient:
     async def list_pools(self) -> Sequence[pools_pb2.PoolVolumes]:
         """The volumes of each pool, counted."""
         return (await self.call(pools_pb2.ListPoolsRequest())).pools
-
-    async def set_pool_replicas(
-        self, request: pools_pb2.SetPoolReplicasRequest
-    ) -> pools_pb2.SetPoolReplicasResponse:
-        """Changes a pool's number of replicas. The scheduler then adds or removes them."""
-        return await self.call(request)
 
     async def set_limits(self, path: str, change: limits_pb2.LimitChange) -> Volume:
         """Changes a volume's own IO limits."""

@@ -8,6 +8,7 @@ import pytest
 from support import raw_iscsi as raw
 from support import scsi
 from support.iscsi_targets import Targets
+from support.mds_requests import raise_epoch
 from support.process import says
 from support.raw_iscsi import RawSession
 from support.stack import hanging
@@ -284,7 +285,7 @@ def _stop(cluster):
 def _fail_to_take_over(cluster):
     """As a takeover that fails after its probe: the epoch is raised, but not confirmed."""
     with cluster.stack.new_session() as session:
-        session.run(lambda mds: mds.raise_epoch("/disk"))
+        session.run(lambda mds: raise_epoch(mds, "/disk"))
     wait_until(lambda: says(cluster.target.log, "LUN 1 is standby"), "the end of the writer")
 
 

@@ -114,7 +114,7 @@ class Model:
 
     async def set_replicas(self, pool, count):
         request = pools_pb2.SetPoolReplicasRequest(pool=pool, replicas=count, reduce=True)
-        await self.mds.client.set_pool_replicas(request)
+        await self.mds.client.call(request)
         self.replicas[pool] = count
 
     async def retire(self, disk, target=None):

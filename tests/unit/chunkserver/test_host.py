@@ -15,6 +15,7 @@ from typing import Any
 
 import pytest
 import pytest_asyncio
+from support.mds_requests import raise_epoch
 from support.process import free_address
 from support.waiting import LIMIT_S, eventually
 
@@ -233,7 +234,7 @@ async def test_epochs_are_raised_once(mds: MdsServer, tmp_path: Path) -> None:
     async with MdsClient(mds.grpc_address, timeout_s=LIMIT_S) as client:
         await client.create_volume("v", 1 << 30)
         volume = await client.info("v")
-        epoch = await client.raise_epoch("v")
+        epoch = await raise_epoch(client, "v")
         await eventually(lambda: (volume.id, epoch) in engine.epochs)
     await asyncio.sleep(0.1)
     assert engine.epochs.count((volume.id, epoch)) == 1
@@ -755,7 +756,7 @@ async def test_new_copyset_gets_the_earlier_epochs(mds: MdsServer, tmp_path: Pat
     await host.start()
     async with MdsClient(mds.grpc_address, timeout_s=LIMIT_S) as client:
         volume = await client.create_volume("v", 1 << 30)
-        raised = volume.id, await client.raise_epoch("v")
+        raised = volume.id, await raise_epoch(client, "v")
         await eventually(lambda: raised in engine.epochs)
         more = cluster_pb2.Topology.Pool(name="default", copysets=len(engine.copysets()) + 1)
         await client.apply_topology(cluster_pb2.Topology(pools=[more]))

@@ -4,6 +4,7 @@
 import pytest
 from gateway.proto.iscsi_pb2 import ExportRecord
 
+from gateway.client._requests import get_former_export
 from gateway.errors import BusyError, InvalidArgumentError
 from gateway.mds.store import Space
 from gateway.mds.volumes import tree
@@ -28,7 +29,7 @@ async def export(client, *luns):
     record = ExportRecord(iqn=IQN)
     for number, (volume, size) in enumerate(luns):
         record.luns.add(lun=number, volume=volume, block_size=size, read_only=True)
-    await client.put_export(record, revision)
+    await client.change_export(record, revision)
     return [lun.block_size for lun in (await client.get_export(IQN)).record.luns]
 
 
@@ -94,7 +95,7 @@ async def test_completed_rollback_restores_the_size(client, still_exported):
             cl.MarkRollbackRequest(fileName="/v", epoch=0, source="/v@s", incomplete=incomplete)
         )
         found = (await client.get_export(IQN)).record if still_exported else None
-        record = found or await client.former_export("v")
+        record = found or await get_former_export(client, "/v")
         assert await sizes(client, "v") == [record.luns[0].block_size] == [size]
 
 

@@ -102,7 +102,7 @@ async def export(mds, *gateways):
     record = iscsi_pb2.ExportRecord(iqn=IQN, luns=[iscsi_pb2.ExportLun(lun=1, volume="/v")])
     for group, name in enumerate(gateways, 1):
         record.gateways.add(gateway=name, group=group, portals=["127.0.0.1:1", "127.0.0.1:2"])
-    await mds.client.put_export(record, 0)
+    await mds.client.change_export(record, 0)
 
 
 async def report(mds, gateway, state, *, stopped=False, **target):

@@ -10,7 +10,7 @@ async def export(mds, name, floating=None):
     await mds.client.create_volume(name, 1 << 30)
     record = iscsi_pb2.ExportRecord(iqn=f"iqn.2026-11.test:{name}", floating=floating)
     record.luns.add(lun=1, volume=f"/{name}")
-    await mds.client.put_export(record, 0)
+    await mds.client.change_export(record, 0)
 
 
 async def opens(mds, name, gateway):

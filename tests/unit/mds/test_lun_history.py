@@ -36,7 +36,7 @@ async def unexport(mds, volume, iqn=IQN):
     found = await mds.client.get_export(iqn)
     kept = [entry for entry in found.record.luns if entry.volume != volume]
     if kept:
-        await mds.client.put_export(iscsi_pb2.ExportRecord(iqn=iqn, luns=kept), found.revision)
+        await mds.client.change_export(iscsi_pb2.ExportRecord(iqn=iqn, luns=kept), found.revision)
     else:
         await mds.client.delete_export(iqn, found.revision)
 

@@ -6,6 +6,7 @@ import asyncio
 import sqlite3
 
 import pytest
+from support.mds_requests import raise_epoch
 from support.waiting import LIMIT_S
 
 from gateway.base.session import Session
@@ -48,7 +49,7 @@ async def assert_serves_nobody(mds, beat, heard):
     for request in (
         mds.client.create_volume("new", GIB),
         mds.client.delete("disk"),
-        mds.client.raise_epoch("disk"),
+        raise_epoch(mds.client, "disk"),
         mds.client.list_exports(),
         mds.add_chunkserver(7),
         mds.client.retire_chunkserver(1),
@@ -67,7 +68,7 @@ async def assert_serves_nobody(mds, beat, heard):
 
 async def test_a_restored_backup_serves_nobody_and_the_right_one_does_again(backed_up, beat):
     mds = backed_up
-    await mds.client.raise_epoch("disk")
+    await raise_epoch(mds.client, "disk")
     heard = await heartbeat(mds, beat)
     await mds.restart(store=mds.backup)
     with pytest.raises(NotFitError):
@@ -84,7 +85,7 @@ async def test_a_restored_backup_serves_nobody_and_the_right_one_does_again(back
 async def test_recovery_begins_for_a_client_with_several_addresses(backed_up, beat):
     """Such a client first asks for the root directory, to find a server that answers."""
     mds = backed_up
-    await mds.client.raise_epoch("disk")
+    await raise_epoch(mds.client, "disk")
     heard = await heartbeat(mds, beat)
     await mds.restart(store=mds.backup)
     with pytest.raises(NotFitError):
@@ -148,7 +149,7 @@ async def test_an_old_store_is_recognised_however_much_changes_before_anybody_re
     backed_up, beat
 ):
     mds = backed_up
-    await mds.client.raise_epoch("disk")
+    await raise_epoch(mds.client, "disk")
     heard = await heartbeat(mds, beat)
     await mds.restart(store=mds.backup)
     await change(mds, 5)
@@ -159,7 +160,7 @@ async def test_an_old_store_is_recognised_however_much_changes_before_anybody_re
 
 async def test_an_old_store_that_has_gone_on_by_itself_is_recognised(backed_up, beat):
     mds = backed_up
-    await mds.client.raise_epoch("disk")
+    await raise_epoch(mds.client, "disk")
     heard = await heartbeat(mds, beat)
     await mds.restart(store=mds.backup)
     await heartbeat(mds, beat)  # of one that has heard nothing
@@ -172,7 +173,7 @@ async def test_an_old_store_that_has_gone_on_by_itself_is_recognised(backed_up, 
 async def test_an_old_store_is_recognised_while_it_is_being_brought_up_to_date(backed_up, beat):
     """Or whoever gives that up would have it served until the next heartbeat."""
     mds = backed_up
-    await mds.client.raise_epoch("disk")
+    await raise_epoch(mds.client, "disk")
     heard = await heartbeat(mds, beat)
     await mds.restart(store=mds.backup)
     await mds.client.recover_metadata()
@@ -180,7 +181,7 @@ async def test_an_old_store_is_recognised_while_it_is_being_brought_up_to_date(b
     mds.clock.move(31)
     await mds.next_sweep()
     with pytest.raises(NotFitError, match=r"older than its chunkservers"):
-        await mds.client.raise_epoch("disk")
+        await raise_epoch(mds.client, "disk")
 
 
 async def test_a_running_server_that_was_set_back_notices_it(backed_up, beat):
@@ -202,7 +203,7 @@ async def test_after_a_start_requests_wait_for_a_chunkserver(backed_up, beat):
     mds = backed_up
     heard = await heartbeat(mds, beat)
     await mds.restart(heartbeat_interval_s=LIMIT_S)  # the server waits for three intervals
-    raising = asyncio.create_task(mds.client.raise_epoch("disk"))
+    raising = asyncio.create_task(raise_epoch(mds.client, "disk"))
     await asyncio.sleep(0.2)
     assert not raising.done()
     await heartbeat(mds, beat, heard)

@@ -6,6 +6,7 @@ from functools import partial
 
 import pytest
 from support.groups import Chunkserver, World
+from support.mds_requests import purge
 from support.waiting import eventually
 
 from gateway.mds.copysets import copysets
@@ -89,7 +90,7 @@ async def test_a_volume_is_purged_in_steps(many):
         await many.mds.call(request, ns.GetOrAllocateSegmentResponse)
     await client.delete("disk")
     many.commits.clear()
-    await client.purge((await client.list_deleted())[0].name)
+    await purge(client, (await client.list_deleted())[0].name)
 
     async def purged():
         return not await client.list_deleted()

@@ -5,6 +5,7 @@ from functools import partial
 from types import SimpleNamespace
 
 import pytest
+from support.mds_requests import purge
 from support.waiting import eventually
 
 from gateway.errors import BusyError, ExistsError, InvalidArgumentError, NotFoundError
@@ -83,7 +84,7 @@ async def test_what_a_clone_needs_cannot_be_deleted(mds, family):
     await mds.client.delete("/copy")
     with pytest.raises(BusyError, match="needed by /RecycleBin/copy-"):
         await mds.client.delete_snapshot("/disk@monday")
-    await mds.client.purge((await mds.client.list_deleted())[0].name)
+    await purge(mds.client, (await mds.client.list_deleted())[0].name)
 
     async def is_free():
         try:

@@ -4,6 +4,7 @@
 import uuid
 
 import pytest
+from support.mds_requests import raise_epoch
 
 from gateway.errors import BusyError, ExistsError, InvalidArgumentError, NotFoundError
 from gateway.proto import cluster_pb2 as cl
@@ -121,15 +122,15 @@ async def test_heartbeat_of_a_stranger_or_of_another_disk_is_refused(mds, beat):
 async def test_heartbeat_tells_the_epochs_raised_since_the_one_acknowledged(mds, beat):
     await mds.add_chunkserver()
     ids = [(await mds.client.create_volume(f"disk{n}", GIB)).id for n in range(3)]
-    await mds.client.raise_epoch("disk0")
-    await mds.client.raise_epoch("disk1")
-    await mds.client.raise_epoch("disk0")
+    await raise_epoch(mds.client, "disk0")
+    await raise_epoch(mds.client, "disk1")
+    await raise_epoch(mds.client, "disk0")
     first = await mds.client.heartbeat(beat())
     assert {(e.file_id, e.epoch) for e in first.epochs} == {(ids[0], 2), (ids[1], 1)}
     assert (await mds.client.heartbeat(beat())).epochs == first.epochs, "not acknowledged"
     acknowledged = {"epoch_revision": first.epoch_revision}
     assert not (await mds.client.heartbeat(beat(**acknowledged))).epochs
-    await mds.client.raise_epoch("disk2")
+    await raise_epoch(mds.client, "disk2")
     second = await mds.client.heartbeat(beat(**acknowledged))
     assert [(e.file_id, e.epoch) for e in second.epochs] == [(ids[2], 1)]
     await mds.restart()

@@ -12,6 +12,7 @@ import sqlite3
 import uuid
 
 import pytest
+from support.mds_requests import purge
 from support.waiting import LIMIT_S, eventually
 
 from gateway.chunkserver import description_file
@@ -217,7 +218,7 @@ async def test_recovery_restores_every_change_since_the_backup(mds, add):
         await client.create_volume(name, GIB)
     await client.create_snapshot("golden@old")
     await client.delete("undeleted")
-    await client.put_export(export("/a"), 0)
+    await client.change_export(export("/a"), 0)
     saved = back_up(mds)
     for old, new in (("a", "x"), ("b", "a"), ("x", "b")):
         await client.rename(old, new)
@@ -225,14 +226,14 @@ async def test_recovery_restores_every_change_since_the_backup(mds, add):
     await client.create_volume("new/striped", GIB, stripe_unit=1 << 20, stripe_count=8)
     await client.resize("grown", 10 * GIB)
     await client.delete("purged")
-    await client.purge(next(v.name for v in await client.list_deleted() if "purged" in v.name))
+    await purge(client, next(v.name for v in await client.list_deleted() if "purged" in v.name))
     await client.delete("deleted")
     await client.recover("undeleted")
     await client.create_snapshot("golden@base")
     await client.protect_snapshot("golden@base")
     await client.delete_snapshot("golden@old")
     await client.clone("golden@base", "clone")
-    await client.put_export(export("/new/striped"), (await client.list_exports())[0])
+    await client.change_export(export("/new/striped"), (await client.list_exports())[0])
     await mds.next_snapshot_check()
     assert (await allocate(mds, "/grown")).statusCode == ns.kOK  # and never written
     assert holder.is_current

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from support.mds_requests import raise_epoch
 
 from gateway.errors import NoSpaceError, StorageError
 from gateway.mds.store import Space
@@ -164,7 +165,7 @@ async def test_volumes_are_used_and_deleted_but_not_made_on_a_full_disk(mds, mon
     monkeypatch.setattr(StoreSpace, "lack", lambda _: "0 bytes free")
     with pytest.raises(NoSpaceError, match="is full"):
         await mds.client.create_volume("other", 1 << 30)
-    await mds.client.raise_epoch("disk")
+    await raise_epoch(mds.client, "disk")
     failed = {"kind": "backup", "target": "/b", "max_age_s": 60, "error": "the disk is full"}
     await mds.client.call(co.RecordJobRequest(fileName="disk", **failed))
     assert "0 bytes free" in (await mds.client.status()).metadata_full

@@ -6,6 +6,7 @@ import random
 import sys
 
 import pytest
+from support.mds_requests import raise_epoch
 from support.waiting import LIMIT_S, eventually
 
 from gateway.client.mds import MdsClient
@@ -51,7 +52,7 @@ async def work(client, baidu, known, worker, pick):
         assert volume.id not in known.ids, "an id came twice"
         known.ids.add(volume.id)
         known.volumes[name] = 4 * GIB
-        known.epochs[name] = await client.raise_epoch(name)
+        known.epochs[name] = await raise_epoch(client, name)
         request = ns.GetOrAllocateSegmentRequest(
             fileName=f"/{name}", owner="copygate", date=wall_clock_us(),
             offset=0, allocateIfNotExist=True,

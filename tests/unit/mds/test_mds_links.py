@@ -8,6 +8,7 @@ import sqlite3
 
 import pytest
 import pytest_asyncio
+from support.mds_requests import change_owner, purge
 from support.tools import ROOT
 from support.waiting import eventually
 
@@ -120,7 +121,7 @@ async def test_image_has_one_link_until_that_is_purged(mds):
     await mds.client.delete("v")
     with pytest.raises(ExistsError, match="deleted"):
         await link(mds)
-    await mds.client.purge((await mds.client.list_deleted())[0].name)
+    await purge(mds.client, (await mds.client.list_deleted())[0].name)
     assert (await link(mds)).uuid != made.uuid
 
     async def is_purged():
@@ -200,7 +201,7 @@ async def test_writer_prevents_deletion_after_rename_and_change_of_owner(mds, up
     await mds.client.rename("v", "w")
     async with mds.client_of("root", mds.config.root_password) as root:
         for owner in ("bob", "alice"):
-            await root.change_owner("w", owner)
+            await change_owner(root, "w", owner)
     with pytest.raises(CopygateError, match=FIRST):
         await mds.client.delete("w")
     await update(fileName="w", released=FIRST)
@@ -260,9 +261,9 @@ async def test_link_to_a_snapshot_is_exported_only_read_only(mds):
     await link(mds, snapshotId=4)
     export = iscsi_pb2.ExportRecord(iqn="iqn.2026-01.test:v", luns=[{"lun": 1, "volume": "/v"}])
     with pytest.raises(InvalidArgumentError, match="read-only"):
-        await mds.client.put_export(export, 0)
+        await mds.client.change_export(export, 0)
     export.luns[0].read_only = True
-    await mds.client.put_export(export, 0)
+    await mds.client.change_export(export, 0)
     with pytest.raises(BusyError, match="export"):
         await mds.client.delete("v")
 

@@ -4,6 +4,7 @@
 import asyncio
 
 import pytest
+from support.mds_requests import change_owner, purge, raise_epoch
 from support.waiting import eventually
 
 from gateway.errors import (
@@ -129,7 +130,7 @@ async def test_owners_see_and_change_only_what_is_theirs(mds):
             bob.resize("disk", 2 * GIB),
             bob.rename("disk", "mine"),
             bob.create_volume("home/new", GIB),
-            bob.raise_epoch("disk"),
+            raise_epoch(bob, "disk"),
         ):
             with pytest.raises(AccessError, match="belongs to 'alice'"):
                 await refused
@@ -257,14 +258,14 @@ async def test_rename_replaces_only_the_volume_whose_id_it_names(mds):
 async def test_root_gives_a_volume_away(mds):
     await mds.client.create_volume("disk", GIB)
     with pytest.raises(AccessError, match="only root"):
-        await mds.client.change_owner("disk", "bob")
+        await change_owner(mds.client, "disk", "bob")
     async with mds.client_of("root", "correct horse") as root:
-        await root.change_owner("disk", "bob")
-        await root.change_owner("disk", "bob")
+        await change_owner(root, "disk", "bob")
+        await change_owner(root, "disk", "bob")
         with pytest.raises(AccessError):
-            await root.change_owner("disk", "not acceptable")
+            await change_owner(root, "disk", "not acceptable")
         with pytest.raises(InvalidArgumentError):
-            await root.change_owner("/RecycleBin", "bob")
+            await change_owner(root, "/RecycleBin", "bob")
     async with mds.client_of("bob") as bob:
         assert (await bob.info("disk")).owner == "bob"
 
@@ -330,7 +331,7 @@ async def test_folder_and_recycle_bin_take_so_many_entries(mds, monkeypatch):
         await mds.client.create_volume("a/" + name, GIB)
     with pytest.raises(InvalidArgumentError, match="purge some"):
         await mds.client.delete("a/x")
-    await mds.client.purge((await mds.client.list_deleted())[0].name)
+    await purge(mds.client, (await mds.client.list_deleted())[0].name)
 
     async def purged():
         return len(await mds.client.list_deleted()) < 3

@@ -224,7 +224,7 @@ async def test_a_damaged_segment_comes_back_and_a_damaged_export_lets_go(mds, be
     await mds.client.create_volume("exported", GIB)
     export = iscsi_pb2.ExportRecord(iqn="iqn.2026-11.io.copygate:v")
     export.luns.add(lun=1, volume="/exported")
-    await mds.client.put_export(export, 0)
+    await mds.client.change_export(export, 0)
     request = ns.GetOrAllocateSegmentRequest(fileName="/disk", offset=0, allocateIfNotExist=True)
     before = (await mds.call(request, ns.GetOrAllocateSegmentResponse)).pageFileSegment
     key = segments.segment_key(3, 0)

@@ -4,6 +4,7 @@
 from functools import partial
 
 import pytest
+from support.mds_requests import purge, raise_epoch
 from support.waiting import eventually
 
 from gateway.errors import (
@@ -52,13 +53,13 @@ async def test_deletion_ends_the_epoch_of_a_client_whose_lease_ran_out(mds, beat
     await mds.add_chunkserver()
     made = await mds.client.create_volume("disk", GIB)
     await allocate(mds, "/disk", 0)
-    epoch = await mds.client.raise_epoch("disk")
+    epoch = await raise_epoch(mds.client, "disk")
     assert epoch == 1
     await mds.client.delete("disk")
     leader = beat(copysets=lead(*range(1, 9)))
     [told] = (await mds.client.heartbeat(leader)).epochs
     assert (told.file_id, told.epoch) == (made.id, 2)
-    await mds.client.purge((await mds.client.list_deleted())[0].name)
+    await purge(mds.client, (await mds.client.list_deleted())[0].name)
     await eventually(lambda: _empty(mds))
     answer = await mds.client.heartbeat(leader)
     assert {(c.file_id, c.epoch) for c in answer.reclaim} == {(made.id, 2)}
@@ -68,7 +69,7 @@ async def test_chunkservers_hear_for_an_hour_that_a_volume_is_gone_for_good(mds,
     await mds.add_chunkserver()
     made = await mds.client.create_volume("disk", GIB)
     await mds.client.delete("disk")
-    await mds.client.purge((await mds.client.list_deleted())[0].name)
+    await purge(mds.client, (await mds.client.list_deleted())[0].name)
     await eventually(lambda: _empty(mds))
 
     async def told():
@@ -118,7 +119,7 @@ async def test_recovery_needs_the_folder_and_the_owner(mds):
         with pytest.raises(AccessError):
             await bob.recover("a/disk")
         with pytest.raises(AccessError):
-            await bob.purge((await mds.client.list_deleted())[0].name)
+            await purge(bob, (await mds.client.list_deleted())[0].name)
     await mds.client.delete("a")
     with pytest.raises(NotFoundError, match="/a does not exist"):
         await mds.client.recover("a/disk")
@@ -140,7 +141,7 @@ async def test_only_deleted_volumes_are_purged_and_only_with_force(mds):
     name = (await mds.client.list_deleted())[0].name
     with pytest.raises(InvalidArgumentError, match="already deleted"):
         await mds.client.delete(f"/RecycleBin/{name}")
-    await mds.client.purge(name)
+    await purge(mds.client, name)
     await eventually(lambda: _empty(mds))
     with pytest.raises(NotFoundError):
         await mds.client.recover("disk")
@@ -179,7 +180,7 @@ async def test_purge_gives_every_chunk_to_the_leader_until_that_is_done(mds, bea
     await mds.client.delete("disk")
     leader = beat(copysets=lead(*range(1, 9)))
     assert not (await mds.client.heartbeat(leader)).reclaim
-    await mds.client.purge((await mds.client.list_deleted())[0].name)
+    await purge(mds.client, (await mds.client.list_deleted())[0].name)
     await eventually(lambda: _empty(mds))
     assert (await mds.client.status()).allocated_bytes == 0
     seen: set[int] = set()
@@ -207,7 +208,7 @@ async def test_purge_goes_on_after_a_restart(mds, beat):
     await allocate(mds, "/disk", *(n * GIB for n in range(300)))
     await mds.client.delete("disk")
     name = (await mds.client.list_deleted())[0].name
-    await mds.client.purge(name)
+    await purge(mds.client, name)
     await mds.restart()
     await mds.client.heartbeat(beat())
     try:
@@ -229,7 +230,7 @@ async def test_a_damaged_record_holds_up_the_purge_of_its_own_volume_alone(mds):
             await store.run(lambda txn, key=key: txn._raw.put(Space.SEGMENTS, key, b"nonsense"))
         await mds.client.delete(name)
         [deleted] = [v for v in await mds.client.list_deleted() if v.original_path == f"/{name}"]
-        await mds.client.purge(deleted.name)
+        await purge(mds.client, deleted.name)
 
     async def gone():
         return [v.original_path for v in await mds.client.list_deleted()] == ["/damaged"]

@@ -6,6 +6,7 @@ import random
 import sqlite3
 
 import pytest
+from support.mds_requests import raise_epoch
 
 from gateway.errors import NotFoundError, StorageError
 from gateway.mds.rebuild import repair
@@ -234,7 +235,7 @@ async def test_what_other_records_tell_is_made_anew(mds):
     for name in ("disk", "gone"):
         await mds.client.create_volume(name, GIB)
         await segment(mds, f"/{name}")
-        await mds.client.raise_epoch(name)
+        await raise_epoch(mds.client, name)
     trimmed = ns.DeAllocateSegmentRequest(fileName="/gone", offset=0)
     assert (await mds.call(trimmed, ns.DeAllocateSegmentResponse)).statusCode == ns.kOK
     await mds.stop()

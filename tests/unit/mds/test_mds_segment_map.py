@@ -2,6 +2,7 @@
 """The pages of a segment map say the same as the requests for single segments."""
 
 import pytest
+from support.mds_requests import raise_epoch
 
 from gateway.mds.store import Space
 from gateway.mds.volumes import segments, tree
@@ -85,9 +86,9 @@ async def test_pages_match_single_segments_during_a_lazy_restore(mds, beat, lead
 async def test_page_is_refused_to_a_fenced_writer(mds, limit):
     await mds.add_chunkserver()
     await mds.client.create_volume("/a", GIB)
-    epoch = await mds.client.raise_epoch("/a")
+    epoch = await raise_epoch(mds.client, "/a")
     assert (await _page(mds, "/a", limit=limit, epoch=epoch)).statusCode == ns.kOK
-    await mds.client.raise_epoch("/a")
+    await raise_epoch(mds.client, "/a")
     assert (await _page(mds, "/a", limit=limit, epoch=epoch)).statusCode == ns.kEpochTooOld
 
 

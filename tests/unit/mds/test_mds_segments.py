@@ -5,6 +5,7 @@ import asyncio
 from collections import Counter
 
 import pytest
+from support.mds_requests import raise_epoch
 
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import topology_pb2 as topo
@@ -101,9 +102,9 @@ async def test_folder_has_no_segments(mds):
 async def test_old_epoch_allocates_and_gives_up_nothing(mds):
     await mds.add_chunkserver()
     await mds.client.create_volume("disk", 4 * GIB)
-    assert await mds.client.raise_epoch("disk") == 1
+    assert await raise_epoch(mds.client, "disk") == 1
     assert (await segment(mds, epoch=1)).statusCode == ns.kOK
-    assert await mds.client.raise_epoch("disk") == 2
+    assert await raise_epoch(mds.client, "disk") == 2
     assert (await segment(mds, GIB, epoch=1)).statusCode == ns.kEpochTooOld
     assert (await segment(mds, 0, epoch=1)).statusCode == ns.kEpochTooOld
     assert (await segment(mds, 0, epoch=1, allocate=False)).statusCode == ns.kOK

@@ -243,7 +243,7 @@ async def test_calls_that_wait_keep_nobody_else_out(mds, beat, monkeypatch):
     export = iscsi_pb2.ExportRecord(
         iqn="iqn.a:b", luns=[iscsi_pb2.ExportLun(lun=1, volume="/disk")]
     )
-    await mds.client.put_export(export, 0)
+    await mds.client.change_export(export, 0)
     for poll in polls:
         if poll is not refused:
             assert [e.record.iqn for e in (await poll)[1]] == ["iqn.a:b"]

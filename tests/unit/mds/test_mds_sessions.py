@@ -4,6 +4,7 @@
 from functools import partial
 
 import pytest
+from support.mds_requests import change_owner, raise_epoch
 
 from gateway.errors import BusyError
 from gateway.mds.volumes import leases
@@ -46,7 +47,7 @@ async def test_open_volume_is_neither_deleted_nor_renamed_nor_given_away(mds):
         for refused in (
             mds.client.delete("disk"),
             mds.client.rename("disk", "other"),
-            root.change_owner("disk", "bob"),
+            change_owner(root, "disk", "bob"),
         ):
             with pytest.raises(BusyError, match=r"open at 127\.0\.0\.1"):
                 await refused
@@ -77,7 +78,7 @@ async def test_refresh_tells_the_length_and_epoch_of_now(mds):
     await mds.client.create_volume("disk", GIB)
     session = await open_disk(mds)
     await mds.client.resize("disk", 2 * GIB)
-    await mds.client.raise_epoch("disk")
+    await raise_epoch(mds.client, "disk")
     response = await refresh(mds, session)
     assert (response.fileInfo.length, response.fileInfo.epoch) == (2 * GIB, 1)
 
@@ -317,7 +318,7 @@ async def test_clients_that_come_back_go_on_unless_somebody_else_has_written(mds
     for opening in range(21, 40):
         _, epoch, writers = await write(opening, since=epoch)
     assert writers == list(range(32, 40)), "as many as clients have room for"
-    await mds.client.raise_epoch("disk")
+    await raise_epoch(mds.client, "disk")
     look = ns.GetFileInfoRequest(fileName="/disk")
     assert (await mds.call(look, ns.GetFileInfoResponse)).fileInfo.writers == [0]
 
@@ -338,7 +339,7 @@ async def test_who_opens_a_volume_anew_to_go_on_at_once_is_refused_likewise(mds)
 async def test_raised_epoch_is_beyond_all_openings(mds):
     await mds.client.create_volume("disk", GIB)
     sessions = [await open_to_write(mds) for _ in range(3)]
-    assert await mds.client.raise_epoch("disk") == 4
+    assert await raise_epoch(mds.client, "disk") == 4
     for session in sessions:
         assert (await take_over(mds, session))[0] == ns.kEpochTooOld
 

@@ -9,6 +9,7 @@ import time
 
 import pytest
 import pytest_asyncio
+from support.mds_requests import purge, raise_epoch
 from support.waiting import LIMIT_S, eventually
 
 from gateway.errors import AccessError, NotFoundError
@@ -169,7 +170,7 @@ async def test_state_outlives_a_restart_and_goes_with_the_volume(open_gateway, m
     assert await mds.client.shared_state("disk") == (1, b"kept")
     await mds.client.delete("disk")
     [deleted] = await mds.client.list_deleted()
-    await mds.client.purge(deleted.name)
+    await purge(mds.client, deleted.name)
     with contextlib.closing(sqlite3.connect(mds.config.store)) as db:
         query = "SELECT count(*) FROM kv WHERE space = ?"
         await eventually(lambda: db.execute(query, (int(Space.SHARED_STATES),)).fetchone() == (0,))
@@ -206,8 +207,8 @@ async def test_strangers_and_sessions_of_other_volumes_are_refused(open_gateway,
 
 async def test_change_with_an_epoch_is_the_owners_alone(open_gateway, mds):
     one = await open_gateway()
-    await mds.client.raise_epoch("disk")
-    epoch = await mds.client.raise_epoch("disk")
+    await raise_epoch(mds.client, "disk")
+    epoch = await raise_epoch(mds.client, "disk")
     for wrong in (epoch - 1, epoch + 1):
         assert (await one.set(0, b"mine", epoch=wrong)).statusCode == ns.kEpochTooOld
     assert (await one.set(0, b"mine", epoch=epoch)).statusCode == ns.kOK
@@ -439,9 +440,9 @@ async def test_restarted_server_gives_followers_a_whole_lease(open_gateway, mds)
 
 async def test_follower_fenced_by_the_claim_of_a_later_owner_is_not_waited_for(open_gateway, mds):
     one, two, three = await open_gateway(), await open_gateway(), await open_gateway()
-    old = await mds.client.raise_epoch("disk")
+    old = await raise_epoch(mds.client, "disk")
     await one.follow(UNKNOWN, epoch=old)
-    new = await mds.client.raise_epoch("disk")
+    new = await raise_epoch(mds.client, "disk")
     await two.follow(UNKNOWN, epoch=new)
     # The epoch is raised, but its owner has not said yet that every chunkserver knows it.
     assert not (await three.set(0, b"a")).acknowledged

@@ -158,9 +158,9 @@ async def test_exports_follow_their_volumes(mds):
     found = await mds.client.get_export(record.iqn)
     assert [lun.volume for lun in found.record.luns] == ["/moved", "gone"]
     with pytest.raises(NotFoundError, match="/gone does not exist"):
-        await mds.client.put_export(found.record, found.revision)
+        await mds.client.change_export(found.record, found.revision)
     del found.record.luns[1]
-    await mds.client.put_export(found.record, found.revision)
+    await mds.client.change_export(found.record, found.revision)
 
 
 # Schema 3: segments that name each chunk, and a record for each chunk that is to be deleted

@@ -64,7 +64,7 @@ async def export(mds):
     record = iscsi_pb2.ExportRecord(iqn="iqn.2026-11.io.copygate:v")
     record.luns.add(lun=1, volume="/v")
     record.gateways.add(gateway="g1", group=1, portals=["127.0.0.1:1"])
-    await mds.client.put_export(record, 0)
+    await mds.client.change_export(record, 0)
 
 
 async def test_fault_agrees_with_the_status_and_stays_one_while_reworded(cluster, mds):

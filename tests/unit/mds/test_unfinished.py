@@ -59,7 +59,7 @@ async def test_other_operations_are_refused_but_deletion_works(mds, client, oper
         lambda: client.resize(path, 2 * GIB),
         lambda: client.rename(path, "other"),
         lambda: client.move_step("BeginMove", path, pool="fast"),
-        lambda: client.put_export(export, 0),
+        lambda: client.change_export(export, 0),
     ):
         with pytest.raises(CopygateError, match="unfinished"):
             await call()

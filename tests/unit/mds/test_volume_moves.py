@@ -128,7 +128,7 @@ async def test_fence_of_an_expired_writer_counts_when_the_chunkservers_have_it(m
 async def test_exported_volume_is_not_fenced(client):
     record = iscsi_pb2.ExportRecord(iqn="iqn.2026-01.test:v")
     record.luns.add(lun=1, volume="/v")
-    await client.put_export(record, 0)
+    await client.change_export(record, 0)
     with pytest.raises(BusyError, match="exported over iSCSI"):
         await _fence(client, await _begin(client))
 

@@ -7,6 +7,7 @@ import itertools
 import pytest
 import pytest_asyncio
 from support.gated import METHODS
+from support.mds_requests import purge
 from support.tools import ROOT
 
 from gateway import volume_rules
@@ -392,7 +393,7 @@ async def test_protected_snapshot_keeps_its_volume_in_the_recycle_bin(mds, clien
     await client.delete(path, with_snapshots=True)
     assert not await expires()
     with pytest.raises(BusyError, match="protected"):
-        await client.purge((await client.list_deleted())[0].name)
+        await purge(client, (await client.list_deleted())[0].name)
     await client.recover(path)
     await client.protect_snapshot(f"{path}@replica-1", protected=False)
     await client.delete(path, with_snapshots=True)
