@@ -185,7 +185,7 @@ test-seeds: $(TEST_NEEDS) ## New examples for the property tests and a new order
 		--randomly-seed=$(SEED) --hypothesis-profile=explore --hypothesis-seed=$(SEED) $(PYTEST_ARGS)
 
 surface: $(UNIT_NEEDS) ## Add new commands, keys, functions and metrics to the listing of the public surface
-	PYTHONPATH=tests $(BIN)/python -P -m compat.surface $(SURFACE_ARGS)
+	PYTHONPATH=tests $(BIN)/python -P -m compat.surface
 
 reference: $(BUILD_NEEDS) ## Generate docs/reference from the help texts
 	$(BIN)/python packaging/reference.py markdown docs/reference

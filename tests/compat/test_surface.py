@@ -2,17 +2,16 @@
 """The installed build has exactly the public surface that the committed listing describes."""
 
 import pytest
-from compat.releases import CURRENT
 from compat.surface import listing, scenario
 
 
 @pytest.fixture(scope="module")
 def observed() -> set[str]:
-    return listing.observe(CURRENT)
+    return listing.observe()
 
 
 def test_listed_facts_still_hold(observed: set[str]) -> None:
-    if broken := listing.broken(listing.load() - listing.load_exceptions(), observed):
+    if broken := listing.broken(listing.load(), observed):
         pytest.fail(listing.explain(broken, observed), pytrace=False)
 
 
@@ -20,11 +19,6 @@ def test_new_facts_are_listed(observed: set[str]) -> None:
     if unlisted := listing.unlisted(listing.load(), observed):
         advice = "The public surface has grown. Run `make surface` and commit the listing:"
         pytest.fail("\n  ".join([advice, *unlisted]), pytrace=False)
-
-
-def test_exceptions_name_only_listed_facts_that_no_longer_hold(observed: set[str]) -> None:
-    needless = listing.load_exceptions() - set(listing.broken(listing.load(), observed))
-    assert not needless, f"delete these lines from {listing.EXCEPTIONS}"
 
 
 def test_scenario_covers_every_command(observed: set[str]) -> None:

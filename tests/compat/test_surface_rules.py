@@ -98,10 +98,3 @@ def test_update_keeps_facts_that_disappeared(tmp_path: Path) -> None:
     listing.add({"cli new"}, tmp_path)
     assert listing.load(tmp_path) == {"c kept", "cli new", "cli old"}
     assert (tmp_path / "cli.txt").read_text() == "cli new\ncli old\n"
-
-
-def test_exception_without_reason_is_rejected(tmp_path: Path) -> None:
-    file = tmp_path / "exceptions.txt"
-    file.write_text("# The reason.\ncli one\n\ncli two\n")
-    with pytest.raises(ValueError, match="cli two"):
-        listing.load_exceptions(file)

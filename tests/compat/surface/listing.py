@@ -10,26 +10,25 @@ a break removes one. Three forms of fact have their own rule:
 - `c struct NAME size = BYTES` still holds once the caller passes the size to the library.
 """
 
+import sys
 from collections import defaultdict
 from collections.abc import Iterable, Set
 from pathlib import Path
 
-from compat.releases import Build
 from support import forked
 from support.tools import ROOT, run
 from support.waiting import LIMIT_S
 
 FACTS = Path(__file__).with_name("facts")
-EXCEPTIONS = Path(__file__).with_name("exceptions.txt")
 
 _REQUIRES = " requires ="
 _TYPE = " : "
 
 
-def observe(build: Build) -> set[str]:
-    """Runs the probes on a build."""
+def observe() -> set[str]:
+    """Runs the probes on the installed build, in a new process."""
     done = run(
-        *(build.python, "-P", "-m", "compat.surface.probe", build.source),
+        *(sys.executable, "-P", "-m", "compat.surface.probe"),
         env={
             "PYTHONPATH": str(ROOT / "tests"),
             "XDG_CONFIG_HOME": "/nonexistent",
@@ -52,16 +51,6 @@ def add(facts: Iterable[str], directory: Path = FACTS) -> None:
         files[fact.partition(" ")[0]].append(f"{fact}\n")
     for name, lines in files.items():
         (directory / f"{name}.txt").write_text("".join(lines))
-
-
-def load_exceptions(file: Path = EXCEPTIONS) -> set[str]:
-    """The facts that were given up on purpose. Each paragraph starts with a comment: the reason."""
-    facts = set()
-    for paragraph in file.read_text().strip().split("\n\n"):
-        if not paragraph.startswith("#"):
-            raise ValueError(f"{file}: add a comment with the reason above:\n{paragraph}")
-        facts |= {line for line in paragraph.splitlines() if not line.startswith("#")}
-    return facts
 
 
 def broken(promised: Set[str], observed: Set[str]) -> list[str]:
@@ -110,10 +99,9 @@ def explain(facts: Iterable[str], observed: Set[str]) -> str:
             now = (seen for seen in observed if found and seen.startswith(subject + separator))
             lines += (f"      now: {seen}" for seen in sorted(now))
     lines += (
-        "Programs that were written for a release depend on them. Restore each one; a new name can",
-        "exist beside the old name. If a fact was never released, delete its line from",
-        f"{FACTS.relative_to(ROOT)}/. If a released fact must change, copy its line to",
-        f"{EXCEPTIONS.relative_to(ROOT)} with the reason, and add it to the upgrade notes.",
+        "Programs that were written for a release depend on them, so restore each one. If a fact",
+        "was never released, or must go, delete its line from",
+        f"{FACTS.relative_to(ROOT)}/. A released one also needs an upgrade step in CHANGELOG.md.",
     )
     return "\n".join(lines)
 

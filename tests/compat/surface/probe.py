@@ -1,24 +1,27 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Prints the facts of the build whose interpreter runs this module.
+"""Prints the facts of the installed build."""
 
-Usage: python -m compat.surface.probe SOURCE_TREE
-"""
-
-import sys
-from pathlib import Path
-
-from compat.surface import c_api, command_line, listing, plugins, protocol, python_api, running
+from compat.surface import (
+    c_api,
+    command_line,
+    optional_metrics,
+    plugins,
+    protocol,
+    python_api,
+    running,
+)
+from support.tools import ROOT
 
 
 def main() -> None:
     """Runs all probes."""
-    source = Path(sys.argv[1])
     facts = {
-        *c_api.facts(source),
+        *c_api.facts(ROOT),
         *command_line.facts(),
-        *plugins.facts(source),
+        *optional_metrics.facts(ROOT),
+        *plugins.facts(ROOT),
         *protocol.facts(),
-        *python_api.facts(listing.load()),
+        *python_api.facts(),
         *running.facts(),
     }
     print(*sorted(facts), sep="\n")

@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Facts about Python names and signatures.
 
-A name is public if it has no leading underscore and a module of PUBLIC defines it or has it in
-`__all__`. A listed name also counts where the module imports it, so a definition can move.
-All other modules implement the daemons and the command, and can change in any release.
+Public are the names in `copygate.__all__`, those in the stub of `gateway.core`, the exceptions of
+`gateway.errors`, and the path of the nbdkit plugin. Everything else can change in any release.
 """
 
+import annotationlib
 import ast
 import dataclasses
 import enum
@@ -13,60 +13,36 @@ import functools
 import importlib
 import inspect
 import re
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
+import copygate
 from compat.surface.values import describe
 
 import gateway
+from gateway import core, errors
 
-# A package includes its modules.
-PUBLIC = (
-    "copygate",
-    "gateway.backup",
-    "gateway.client",
-    "gateway.config",
-    "gateway.core",
-    "gateway.errors",
-    "gateway.mds.client",
-    "gateway.nbd.plugin",
-    "gateway.rpc.client",
-    "gateway.rpc.endpoint",
-)
-
-# This module can be imported only inside nbdkit.
-_PLUGIN = "gateway.nbd.plugin"
 _PACKAGE = Path(gateway.__file__).parent
 _PROTOCOLS = re.compile(r"__(a?enter|a?exit|a?iter|a?next|call|len|getitem|contains)__")
 _Parameter = inspect.Parameter
+# An annotation may name what only the type checker imports.
+_UNRESOLVED = annotationlib.Format.FORWARDREF
 
 
-def facts(listed: Collection[str]) -> Iterator[str]:
-    """The facts of the installed package. `listed` holds the facts of the committed listing."""
-    listed_names = {re.split(r"[ (]", fact)[1] for fact in listed if fact.startswith("python ")}
-    for name in _public_modules():
-        yield f"python {name}"
-        if name == _PLUGIN:
-            yield from _plugin()
-            continue
-        module = importlib.import_module(name)
-        own = _defined_names(_parse(name)) | set(getattr(module, "__all__", ()))
-        own |= {n.rpartition(".")[2] for n in listed_names if n.rpartition(".")[0] == name}
-        for attribute in filter(_is_public, own):
-            if hasattr(module, attribute) and not inspect.ismodule(getattr(module, attribute)):
-                yield from _member(f"python {name}.{attribute}", getattr(module, attribute))
-
-
-def _public_modules() -> set[str]:
-    found = set()
-    for name in PUBLIC:
-        path = _PACKAGE.parent / name.replace(".", "/")
-        if path.is_dir():
-            found |= {name, *(f"{name}.{file.stem}" for file in path.glob("[a-z]*.py"))}
-        elif path.with_suffix(".py").exists() or path.with_suffix(".pyi").exists():
-            found.add(name)
-    return found
+def facts() -> Iterator[str]:
+    """The facts of the installed package."""
+    public = {
+        copygate: copygate.__all__,
+        core: _defined_names(_parse(core.__name__)),
+        errors: [name for name in vars(errors) if name.endswith("Error")],
+    }
+    for module, names in public.items():
+        yield f"python {module.__name__}"
+        for name in names:
+            yield from _member(f"python {module.__name__}.{name}", getattr(module, name))
+    if (_PACKAGE / "nbd/plugin.py").exists():  # only nbdkit can import it
+        yield "python gateway.nbd.plugin"
 
 
 @functools.cache
@@ -85,22 +61,9 @@ def _defined_names(tree: ast.Module) -> set[str]:
                 names.add(node.name)
             case ast.Assign(targets=[ast.Name(id=name)]) | ast.AnnAssign(target=ast.Name(id=name)):
                 names.add(name)
-    return set(filter(_is_public, names))
-
-
-def _is_public(name: str) -> bool:
-    # Loggers and type variables are not interfaces.
-    return name[0] != "_" and name != "log" and len(name) > 1
-
-
-def _plugin() -> Iterator[str]:
-    """The callbacks that nbdkit finds in the plugin. nbdkit defines their signatures."""
-    tree = _parse(_PLUGIN)
-    names = _defined_names(tree)
-    for node in tree.body:
-        if isinstance(node, ast.ImportFrom) and node.module == "gateway.nbd.callbacks":
-            names |= {alias.asname or alias.name for alias in node.names}
-    yield from (f"python {_PLUGIN}.{name}" for name in names)
+            case ast.TypeAlias(name=ast.Name(id=name)):
+                names.add(name)
+    return {name for name in names if name[0] != "_"}
 
 
 def _member(subject: str, value: object) -> Iterator[str]:
@@ -139,7 +102,7 @@ def _class(subject: str, cls: Any) -> Iterator[str]:
 def _attribute_names(cls: Any) -> set[str]:
     names = {f.name for f in dataclasses.fields(cls)} if dataclasses.is_dataclass(cls) else set()
     for base in filter(_is_ours, cls.__mro__):
-        names |= set(vars(base)) | set(inspect.get_annotations(base))
+        names |= set(vars(base)) | set(annotationlib.get_annotations(base, format=_UNRESOLVED))
         for node in ast.walk(_class_source(base) or ast.Pass()):
             match node:
                 case ast.Attribute(value=ast.Name(id="self"), ctx=ast.Store()):
@@ -166,8 +129,12 @@ def _constructor(subject: str, cls: Any) -> Iterator[str]:
                 return
 
 
+def _parameters(function: Callable[..., Any]) -> list[inspect.Parameter]:
+    return list(inspect.signature(function, annotation_format=_UNRESOLVED).parameters.values())
+
+
 def _forwards(method: Any) -> bool:
-    parameters = inspect.signature(method).parameters.values()
+    parameters = _parameters(method)
     return any(parameter.kind == _Parameter.VAR_POSITIONAL for parameter in parameters)
 
 
@@ -178,7 +145,7 @@ def _declared_method(cls: type, name: str) -> Any:
     for node in getattr(_class_source(cls), "body", ()):
         if isinstance(node, ast.FunctionDef) and node.name == name:
             scope: dict[str, Any] = {}
-            exec(f"from __future__ import annotations\n{ast.unparse(node)}", scope)  # noqa: S102
+            exec(ast.unparse(node), scope)  # noqa: S102
             return scope[name]
     return None
 
@@ -188,7 +155,7 @@ def _function(subject: str, function: Callable[..., Any], skip: int = 0) -> Iter
     is_async = inspect.iscoroutinefunction(function) or inspect.isasyncgenfunction(function)
     yield f"{subject} is {'asynchronous' if is_async else 'synchronous'}"
     required = []
-    for position, parameter in enumerate([*inspect.signature(function).parameters.values()][skip:]):
+    for position, parameter in enumerate(_parameters(function)[skip:]):
         if parameter.kind in (_Parameter.VAR_POSITIONAL, _Parameter.VAR_KEYWORD):
             stars = "*" if parameter.kind == _Parameter.VAR_POSITIONAL else "**"
             yield f"{subject} accepts {stars}"

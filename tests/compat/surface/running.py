@@ -51,55 +51,41 @@ def facts() -> Iterator[str]:
         options = [*FREE_PORTS, "--nbd", f"unix:{directory}/nbd"]
         options += ["--wal-size", "64M", "--volume", "disk:1G"]
         options += ["--iscsi", f"127.0.0.1:{free_port()}", "--run-dir", str(values["run"])]
-        if _command_name(["up", "--metrics"]):
-            options += ["--metrics", f"127.0.0.1:{free_port()}"]
-        web = f"127.0.0.1:{free_port()}" if _command_name(["up", "--web"]) else None
-        if web:
-            options += ["--web", web]
+        web = f"127.0.0.1:{free_port()}"
+        options += ["--metrics", f"127.0.0.1:{free_port()}", "--web", web]
         with Embedded(CURRENT, directory, *options) as cluster:
             yield from _keys("json up:", "$", cluster.ready)
-            if web:
-                yield from _api(cluster, web)
+            yield from _api(cluster, web)
             client = libnbd.connect(cluster.ready["volumes"]["disk"])
             client.pwrite(b"\x01" * 4096, 0)
             wait_until(lambda: _shows_takeover(cluster), "the gateway's report of the takeover")
             for line in (*scenario.COMMANDS, *scenario.FAILURES):
                 yield from _command(cluster, line, line.format(**values).split())
             yield from _http("chunkserver", cluster.ready["chunkserver"])
-            if cluster.ready.get("metrics"):
-                yield from _http("mds", cluster.ready["metrics"])
+            yield from _http("mds", cluster.ready["metrics"])
+            yield from _metrics(Path("backups.prom").read_text())
             libnbd.close(client)
             cluster.stop()
 
 
 def _shows_takeover(cluster: Embedded) -> bool:
-    """Only then are the keys of a volume's problems printed. Earlier releases have no condition."""
+    """Only then are the keys of a volume's problems printed."""
     info = json.loads(_run([*cluster.client_options, "--json", "volume", "info", "disk"])[1])
-    return "condition" not in info or bool(info["condition"]["problems"])
+    return bool(info["condition"]["problems"])
 
 
-def _command_name(words: list[str]) -> str | None:
-    """The command that `words` call, or None if this build lacks it or one of its options."""
+def _command_name(words: list[str]) -> str:
+    """The command that `words` call."""
     command: Any = cli
     names = []
-    known = {option for parameter in cli.params for option in parameter.opts}
     for previous, word in itertools.pairwise(["", *words]):
-        if not isinstance(command, click.Group) or "--" in (previous[:2], word[:2]):
-            continue
-        command = command.get_command(click.Context(command), word)
-        if command is None:
-            return None
-        names.append(word)
-        known |= {option for parameter in command.params for option in parameter.opts}
-    return " ".join(names) if {w for w in words if w.startswith("--")} <= known else None
+        if isinstance(command, click.Group) and "--" not in (previous[:2], word[:2]):
+            command = command.get_command(click.Context(command), word)
+            names.append(word)
+    return " ".join(names)
 
 
 def _command(cluster: Embedded, line: str, words: list[str]) -> Iterator[str]:
-    name = _command_name(words)
-    needed = scenario.NEEDS.get(line)
-    if name is None or (needed and _command_name(needed.split()) != needed):
-        return
-
     def result() -> tuple[int, str, str] | None:
         done = _run([*cluster.client_options, "--json", *words])
         # On a stalled machine, a benchmark can end before it has measured a read and a write.
@@ -110,7 +96,7 @@ def _command(cluster: Embedded, line: str, words: list[str]) -> Iterator[str]:
     assert (status != 0) == (line in scenario.FAILURES), f"copygate {line}: {status}\n{errors}"
     if status != 0:
         yield f"json error of `{line}`: exit code = {status}"
-    subject = f"json error of `{line}`:" if status else f"json {name}:"
+    subject = f"json error of `{line}`:" if status else f"json {_command_name(words)}:"
     if output:
         yield from _keys(subject, "$", json.loads(output))
 

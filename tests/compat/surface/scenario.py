@@ -15,7 +15,7 @@ name = "node1"
 zone = "rack-a"
 """
 
-# These must succeed. A release runs only those whose command and options it has.
+# These must succeed.
 COMMANDS = (
     "volume create dir --folder",
     "volume create dir/small 1G",
@@ -55,7 +55,7 @@ COMMANDS = (
     "backup restore backups imported restored",
     "backup export backups imported from-backup.raw",
     "backup prune backups --keep 7d",
-    "backup run --target backups --volume imported --keep 7d",
+    "backup run --target backups --volume imported --keep 7d --metrics-file backups.prom",
     "volume info imported",
     "volume forget-jobs imported",
     "fs create files --capacity 1G",
@@ -127,12 +127,6 @@ COMMANDS = (
     "user delete web --yes",
     "cluster secure --undo",
 )
-
-# A line that depends on a command which an earlier release lacks.
-NEEDS = {
-    "volume info cloned": "clone",
-    "mds --data data/mds backup mds-backup": "mds backup",
-}
 
 # The commands whose --json output is not listed, by reason.
 NOT_RUN = {
