@@ -16,7 +16,6 @@ WERROR ?= $(if $(CI),true,false)
 # Options of single targets, e.g. make test PYTEST_ARGS="-k wal", make crash ROUNDS=200.
 PYTEST_ARGS ?=
 BENCH_ARGS ?=
-SURFACE_ARGS ?=
 # VM=no leaves out the packages of the tests in a virtual machine, which are then skipped.
 VM ?= yes
 # Each campaign's default run takes at most 20 minutes on two cores.

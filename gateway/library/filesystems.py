@@ -12,6 +12,7 @@ from gateway.errors import InvalidArgumentError
 from gateway.fs import check, manage, move, services
 from gateway.fs import stage as staging
 from gateway.fs import trash as trashed
+from gateway.fs.check import Checked
 from gateway.fs.layout import BLOCK
 from gateway.fs.report import FileSystemInfo, info_of
 from gateway.proto import fs_pb2 as pb
@@ -139,7 +140,7 @@ class FileSystems:
         dry_run: bool = False,
         progress: ProgressCallback | None = None,
         cancel: Event | None = None,
-    ) -> check.Checked:
+    ) -> Checked:
         """Compares the metadata with the data, and reclaims leaks. Test `ok` in the result."""
         monitor = Monitor(progress, cancel)
         return check.check(self._session, name, deep=deep, dry_run=dry_run, monitor=monitor)

@@ -1,11 +1,13 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Python programs and scripts written for the latest release work with the current one."""
 
+import inspect
 import json
 import pickle
 from collections.abc import Iterator
 from importlib import metadata
 
+import copygate
 import pytest
 from support.stack import Stack, temporary_stack
 
@@ -36,6 +38,13 @@ def test_results_unpack_as_tuples_and_have_further_attributes(store: Stack) -> N
             [extent] = clone.block_status(4096, 0)
     for found in (extent, pickle.loads(pickle.dumps(extent))):  # noqa: S301
         assert (found, found.inherited) == ((0, 4096, False, False), True)
+
+
+def test_annotations_of_public_methods_can_be_evaluated() -> None:
+    """`inspect.signature` evaluates them, and a method hides a module of the same name."""
+    for name in copygate.__all__:
+        for _, method in inspect.getmembers(getattr(copygate, name), inspect.isfunction):
+            assert inspect.signature(method)
 
 
 @pytest.mark.parametrize(
