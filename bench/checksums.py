@@ -10,10 +10,10 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from compat.build_stack import BuildStack
 from compat.releases import CURRENT, build_release
 from loads import say
 from measure import command_for
-from support.stack import Stack
 from support.tools import run
 from targets import Target
 from tls import loopback_bytes, over_tcp
@@ -71,10 +71,8 @@ class _Side:
     """A cluster and a client of one build."""
 
     def __init__(self, folder: Path, program: Path, replicas: int, disks: int = 1) -> None:
-        self.stack = Stack(folder, replicas=replicas, disks=disks)
+        self.stack = BuildStack(folder, program, replicas=replicas, disks=disks)
         self._program = str(program)
-        for daemon in (self.stack.mds, *self.stack.chunkservers):
-            daemon.argv[0] = self._program
 
     def rate(self, load: _Load, seconds: float = _TURN_S) -> float:
         """Bytes per second."""

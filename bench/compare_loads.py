@@ -8,7 +8,7 @@ from block_loads import ALONE, NBDKIT, OURS, TGTD, Load, Results
 from targets import Target
 
 CEPH = "Ceph RBD"
-RELEASE = "266153f2"
+RELEASE = "2a18b7a1"
 
 ISCSI, ENGINE, PLUGIN = "against-ceph-iscsi", "against-ceph-engine", "against-nbdkit"
 AGAINST_RELEASE, BESIDE, BESIDE_THREE = "against-release", "beside", "beside-three"
@@ -114,7 +114,6 @@ PARTS = (*_GROUPS, *TABLES, *LOADS)
 
 _LOWEST = {
     **{(key, RELEASE): 0.97 for key in LOADS},
-    (f"{AGAINST_RELEASE}-write-1m-8", RELEASE): 1.08,
     (f"{ENGINE}-read-1m-8", CEPH): 1.0,
     (f"{ISCSI}-read-1m-8", TGTD): 0.5,
     **{(f"{BESIDE}-{n}", ALONE): 0.25 for n in ("quiet", "quiet-4k", "reader", "three-reader")},

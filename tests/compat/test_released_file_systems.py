@@ -5,12 +5,11 @@ import os
 
 import pytest
 from compat import file_tree
+from compat.build_stack import BuildStack
 from compat.releases import BUILD_TIMEOUT_S, CURRENT, RELEASES
 from support.fs import Shares, needs_fuse
-from support.process import says
 from support.s3_faults import S3
-from support.stack import REGISTERED, Stack
-from support.waiting import wait_until
+from support.stack import Stack
 
 pytestmark = [needs_fuse, pytest.mark.timeout(BUILD_TIMEOUT_S)]
 
@@ -43,34 +42,26 @@ def write_in_each_place(shares, s3, directory):
 
 @pytest.mark.parametrize("release", RELEASES[2:], indirect=True)
 def test_released_file_systems_open_whole(release, data_folder, tmp_path):
-    with S3(tmp_path / "s3") as s3:
-        stack = Stack(data_folder, env=s3.environment)
-        daemons = (stack.mds, stack.chunkserver)
-        try:
-            # Stack.start() would call the release's MDS with the current library.
-            for daemon in daemons:
-                daemon.argv[0] = str(release.copygate)
-                daemon.start()
-            wait_until(lambda: says(stack.chunkserver.log, REGISTERED), "registration")
-            with Shares(stack, program=release.copygate) as old:
-                service = old.service().start()
-                names = write_in_each_place(old, s3, tmp_path / "data")
-                assert service.stop() == 0
-            for daemon in reversed(daemons):
+    with (
+        S3(tmp_path / "s3") as s3,
+        BuildStack(data_folder, release.copygate, env=s3.environment) as stack,
+    ):
+        with Shares(stack, program=release.copygate) as old:
+            service = old.service().start()
+            names = write_in_each_place(old, s3, tmp_path / "data")
+            for daemon in (service, stack.chunkserver, stack.mds):
                 assert daemon.stop() == 0
-                daemon.argv[0] = str(CURRENT.copygate)
 
-            with Shares(stack.start()) as new:
-                new.service().start()
-                for name in names:
-                    new.assert_clean(name)
-                    new.fs("trash", "restore", name, file_tree.DELETED)
-                    first, second = (new.mount(name, "--cache-size=none") for _ in range(2))
-                    file_tree.compare(first)
-                    assert_mounts_share(first, second)
-                    new.assert_clean(name)
-        finally:
-            stack.stop(clean=False)
+        stack.install(CURRENT.copygate)
+        with Shares(stack.start()) as new:
+            new.service().start()
+            for name in names:
+                new.assert_clean(name)
+                new.fs("trash", "restore", name, file_tree.DELETED)
+                first, second = (new.mount(name, "--cache-size=none") for _ in range(2))
+                file_tree.compare(first)
+                assert_mounts_share(first, second)
+                new.assert_clean(name)
     assert not s3.overwritten
 
 
