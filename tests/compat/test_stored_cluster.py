@@ -7,7 +7,8 @@ has patches, volume descriptions, a staged and a moved file system, a password a
 report's history. From de8bc43a on, it also has a backup of file metadata with a deleted directory.
 From 266153f2 on, it also has the report of a failing disk.
 
-To write an archive, copy tests/compat into a built checkout of the release, and run as root:
+To write an archive, copy this file and the helpers that you have changed into a built checkout of
+the release, and run as root:
 
     PYTHONPATH=tests unshare --uts --mount sh -c \\
         'hostname stored && mount -t tmpfs none /sys/dev/block && mount -t tmpfs none /run &&
@@ -15,7 +16,7 @@ To write an archive, copy tests/compat into a built checkout of the release, and
 
 The mounts keep the IDs of the machine and its disk out of the archive.
 
-To write an existing archive again, take tests/compat from the commit that added the archive.
+To write an existing archive again, take those files from the commit that added the archive.
 
 The keys in the archives protect nothing else. Their trash expires from July 2036, and their
 certificates, tokens and passwords from December 2036.
@@ -53,8 +54,8 @@ from gateway.library.connection import Connection
 from gateway.security.identity import VARIABLE, Identity
 
 # Newest first: pytest groups the tests of a cluster by the index of its parameter.
-ARCHIVES = ("266153f2", "de8bc43a", "a93e1b36", "40912317", "f637c743")
-DATA_FORMATS = {"266153f2": 4, "de8bc43a": 4, "a93e1b36": 4, "40912317": 3, "f637c743": 2}
+ARCHIVES = ("2a18b7a1", "266153f2", "de8bc43a", "a93e1b36", "40912317", "f637c743")
+DATA_FORMATS = dict.fromkeys(ARCHIVES, 4) | {"40912317": 3, "f637c743": 2}
 STORED = (
     *("mds", "mds-backup", "chunkserver", "fs-0", "fs-1", "identities", "staged", "backups", "key"),
     *("answers.json", "metadata-backups", exports.POOL_FILE, staged_files.BUCKET_FILE),

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Packs Copygate's files of machines into archives in tests/golden, and starts machines on them.
 
-To write an archive, copy tests/support and tests/systemd into a built checkout of the release, and
-run the test's file there as root:
+To write an archive, copy this file and the test's into a built checkout of the release, and run the
+latter there as root:
 
     PYTHONPATH=tests .venv/bin/python -P tests/systemd/FILE ARCHIVE...
 
@@ -28,10 +28,7 @@ tar --sparse -cf /shared/$(cat /etc/hostname).tar *
 _LONG_LIFETIMES = """
 import datetime
 from gateway.mds.security import authority
-try:
-    from gateway.setup.etcd import client as etcd
-except ImportError:  # release 0.6.0
-    from gateway.setup import etcd
+from gateway.setup.etcd import client as etcd
 authority.LIFETIME_S = authority.LIFETIME_MAX_S
 etcd.LIFETIME = datetime.timedelta(seconds=authority.LIFETIME_MAX_S)
 """

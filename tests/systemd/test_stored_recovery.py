@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""The current build finishes an operation of `copygate setup` that a release has begun.
+"""The current build finishes a recovery or another operation on machines that a release has begun.
 
 Each tests/golden/recovery-COMMIT.tar.xz has a directory for each operation, with the files of the
-machines at that moment. The command lines are those of the release; do not change them.
+machines at that moment. From 2a18b7a1 on, the last server keeps the others' disks.
 
 support/stored_machines.py explains how to write an archive. The arguments are the release's
 setup-COMMIT.tar.xz, which has the cluster before the operations, and the new archive.
@@ -21,13 +21,13 @@ from support.waiting import LIMIT_S, wait_until
 
 pytestmark = pytest.mark.timeout(30 * LIMIT_S)
 
-ARCHIVES = ("266153f2",)
+ARCHIVES = ("2a18b7a1", "266153f2")
 NEW_ADDRESS = "10.0.0.21"
 ADD_ADDRESS = f"ip address add {NEW_ADDRESS}/24 dev eth0"
-ONLY_SERVER = "setup --only-server --yes"
-MOVE = f"setup --address {NEW_ADDRESS}"
-REPLACE_SECRETS = "setup --replace-secrets --yes"
-RESET = "setup --reset --yes"
+KEEP_DISKS = "recover last-server --keep-disks --yes"
+MOVE = f"machine set-address {NEW_ADDRESS}"
+REPLACE_SECRETS = "cluster replace-secrets --yes"
+RESET = "machine reset --yes"
 KILLED = """
 import os
 from gateway.setup import state
@@ -68,17 +68,17 @@ def begin_rebuild(machines):
     each(machines, configure)
     one.run("tar -C /root -xf /shared/node1.tar --strip 4 var/lib/copygate/mds-backups")
     backups = "$(printf ' --from-backup %s' /root/*.sqlite)"
-    token = one.copygate(f"setup --rebuild {disk_options(2)} {backups} --yes")["token"]
+    token = one.copygate(f"recover from-disks {disk_options(2)} {backups} --yes")["token"]
     for machine in others:
-        machine.copygate(f"setup --rebuild --join {disk_options(1)}", token)
+        machine.copygate(f"recover from-disks --join {disk_options(1)}", token)
     return machines
 
 
-def begin_only_server(machines):
+def begin_keep_disks(machines):
     resume_cluster(machines)
     for machine in machines[1:]:
         machine.cut()
-    interrupt(machines[0], ONLY_SERVER, "step.name == 'restart_alone'")
+    interrupt(machines[0], KEEP_DISKS, "step.name == 'restart_alone'")
     return machines[:1]
 
 
@@ -105,7 +105,7 @@ def begin_reset(machines):
 
 BEGIN = {
     "rebuild": begin_rebuild,
-    "only-server": begin_only_server,
+    "keep-disks": begin_keep_disks,
     "address": begin_move,
     "secrets": begin_secrets,
     "reset": begin_reset,
@@ -151,27 +151,42 @@ def check_service(machine):
     assert not machine.copygate("setup")["changed"]
 
 
-def check_unfinished(machine):
-    assert "unfinished" in machine.refusal("setup")
+def finish(machine):
+    """Runs the command that the refusal of another one advises."""
+    refusal = machine.refusal("setup")
+    assert "unfinished" in refusal
+    return machine.follow(refusal, "", "--yes")
 
 
 def test_rebuild_is_finished(network, stored):
     with network:
         one, two, _ = machines = stored("rebuild")
         stored_machines.start(machines)
-        assert one.copygate("setup --rebuild")["changed"]
+        assert one.copygate("recover from-disks --finish")["changed"]
         one.await_health()
         check_service(two)
 
 
-def test_only_server_is_finished(network, stored):
+@pytest.mark.parametrize("stored", ["266153f2"], indirect=True)
+def test_last_server_is_finished(network, stored):
     with network:
         [one] = machines = stored("only-server")
         stored_machines.start(machines)
-        check_unfinished(one)
-        assert not one.copygate(ONLY_SERVER)["survives_machine_loss"]
+        assert not finish(one)["survives_machine_loss"]
         assert {disk["server"] for disk in one.status()["chunkservers"]} == {one.name}
         check_service(one)
+
+
+@pytest.mark.parametrize("stored", ARCHIVES[:-1], indirect=True)
+def test_last_server_is_finished_and_keeps_the_other_disks(network, stored):
+    with network:
+        [one] = machines = stored("keep-disks")
+        stored_machines.start(machines)
+        assert not finish(one)["survives_machine_loss"]
+        status = one.status()
+        assert {disk["server"] for disk in status["chunkservers"]} == {"node1", "node2", "node3"}
+        assert len(status["metadata_servers"]) == 1
+        assert "guest" in one.run("copygate volume list").stdout
 
 
 def test_change_of_address_is_finished(network, stored):
@@ -179,8 +194,7 @@ def test_change_of_address_is_finished(network, stored):
         one, two, _ = machines = stored("address")
         one.run(f"ip -4 address flush dev eth0; {ADD_ADDRESS}")
         stored_machines.start(machines)
-        check_unfinished(one)
-        one.copygate(MOVE)
+        finish(one)
         one.await_health()
         assert NEW_ADDRESS in two.copygate("user show node1")["hosts"]
         check_service(one)
@@ -191,9 +205,8 @@ def test_replacement_of_secrets_is_finished(network, stored):
         one, *others = machines = stored("secrets")
         one.run("cp -a /root/.config/copygate/identity /root/old")
         stored_machines.start(machines)
-        check_unfinished(one)
-        token = one.copygate(REPLACE_SECRETS)["token"]
-        each(others, lambda machine: machine.copygate("setup --replace-secrets --join", token))
+        token = finish(one)["token"]
+        each(others, lambda machine: machine.copygate("cluster replace-secrets --join", token))
         one.await_health()
         assert not one.succeeds("copygate --identity /root/old volume list")
         check_service(others[0])
@@ -203,8 +216,7 @@ def test_reset_is_finished(network, stored):
     with network:
         [one] = machines = stored("reset")
         stored_machines.start(machines)
-        check_unfinished(one)
-        assert one.copygate(RESET)["changed"]
+        assert finish(one)["changed"]
         assert not one.run("find /mnt/d? -type f").stdout
         assert one.copygate(f"setup {disk_options(2)}")["token"]
 

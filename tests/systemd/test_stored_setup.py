@@ -3,8 +3,7 @@
 
 Each tests/golden/setup-COMMIT.tar.xz has Copygate's files of three machines: setup's state, the
 configuration, the units' drop-ins, identities, etcd, the disks and the NBD server's clients.
-From 266153f2 on, it also has a replaced disk, an export on all gateways, and the release's answers
-to its own command lines.
+From 266153f2 on, it also has a replaced disk and an export on all gateways.
 
 support/stored_machines.py explains how to write an archive.
 """
@@ -25,7 +24,7 @@ from support.waiting import LIMIT_S, wait_until
 
 pytestmark = pytest.mark.timeout(30 * LIMIT_S)
 
-ARCHIVES = ("266153f2", "de8bc43a")
+ARCHIVES = ("2a18b7a1", "266153f2", "de8bc43a")
 CONFIG = f"""\
 # A comment of the administrator.
 {SMALL_LOG}[backup]
@@ -35,25 +34,8 @@ KEY = "5a" * 32
 # Over TCP a client is known by its address, which a reboot does not change.
 TCP = "127.0.0.1:10809"
 MAIL_STATE = "/var/lib/copygate-report/mail.json"
-REPLACE_DISK = "setup --replace-disk /mnt/d2"
-# The release runs these on node1. The archive has each line with its exit status and JSON keys.
-COMMAND_LINES = (
-    f"setup {disk_options(2)}",
-    "setup --backup-target /mnt/backups --dry-run",
-    "setup --new-token",
-    "setup --restart --dry-run",
-    "setup --remove-disk /mnt/d2 --dry-run",
-    "setup --remove-disk /mnt/d3",
-    "setup --remove node3 --dry-run",
-    "setup --address 10.0.0.21 --dry-run",
-    "setup --only-server --dry-run",
-    "setup --rebuild --dry-run",
-    "setup --replace-secrets --dry-run",
-    "setup --replace-secrets",
-    "setup --reset --yes",
-    "machine info node2 --check",
-    "iscsi export vol1 --all-gateways --network 10.0.0.0/24 --allow-remote --anyone",
-)
+REPLACE_DISK = "disk replace /mnt/d2"
+EXPORT = "iscsi export vol1 --all-gateways --network 10.0.0.0/24 --allow-remote --anyone"
 
 
 def hold(machine, uri, pattern):
@@ -70,11 +52,6 @@ def state(machine):
     paths = {name: f"/var/lib/copygate-setup/{name}.json" for name in names}
     found = {name: json.loads(machine.run(f"cat {path}").stdout) for name, path in paths.items()}
     return found | {"config": tomllib.loads(machine.run("cat /etc/copygate/copygate.toml").stdout)}
-
-
-def answer(machine, words):
-    done = machine.run(f"copygate --json {words}", check=False)
-    return {"status": done.returncode, "keys": sorted(json.loads(done.stdout))}
 
 
 # ---- What the release does
@@ -118,16 +95,14 @@ def make(archive):
             one.copygate("volume create vol1 32M")
             one.run(f"qemu-io -f raw -c 'write -P 1 15M 2M' '{GUEST}'")
             replace_disk(one)
-            answers = {words: answer(one, words) for words in COMMAND_LINES}
-            (network.shared / "answers.json").write_text(json.dumps(answers, indent=1))
+            one.copygate(EXPORT)
             hold(three, f"nbd://{TCP}/guest", 2)
             one.run("systemctl start copygate-report copygate-mds-backup")
             each(machines, lambda machine: machine.run("systemctl stop 'copygate*.timer'"))
             three.run("systemctl stop copygate-nbd; ls /var/lib/copygate-nbd/clients-*")
             two.run(f"rm -f {MAIL_STATE}")
             stored_machines.pack(machines)
-        names = (f"{machine.name}.tar" for machine in machines)
-        stored_machines.compress(archive, network.shared, ["answers.json", *names])
+        stored_machines.compress(archive, network.shared, [f"{m.name}.tar" for m in machines])
 
 
 # ---- What the current build finds
@@ -165,13 +140,6 @@ def check_lost_client_stays_fenced(one, three):
     one.run(f"qemu-io -f raw -r -c 'read -P 3 0 4k' '{GUEST}'")
 
 
-def check_command_lines(machine, answers):
-    for words, stored in answers.items():
-        found = answer(machine, words)
-        assert found["status"] == stored["status"], words
-        assert {*found["keys"]} >= {*stored["keys"]}, words
-
-
 def check_export(network, machines):
     [export] = machines[0].copygate("iscsi list")["exports"]
     [unit] = export["luns"]
@@ -196,7 +164,6 @@ def test_cluster_of_a_released_setup_keeps_its_data_settings_and_fences(network,
             assert not one.copygate(REPLACE_DISK)["changed"]
             check_export(network, machines)
             one.await_health()
-            check_command_lines(one, json.loads((network.shared / "answers.json").read_text()))
 
         three.add_disk("/mnt/d2")
         assert three.copygate("setup --disk /mnt/d2")["survives_machine_loss"]
