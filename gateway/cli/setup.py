@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """`copygate setup`: makes this machine part of a cluster."""
 
-import sys
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -10,20 +8,13 @@ import click
 
 from gateway.cli import setup_operations as shared
 from gateway.cli.app import App, pass_app, setup_log
-from gateway.cli.setup_operations import FILE, WORD
+from gateway.cli.setup_operations import FILE
 from gateway.report.smtp import PORTS
 lazy from gateway.backup import location
 lazy from gateway.setup import duty as jobs
 lazy from gateway.setup import layout, run
-lazy from gateway.setup.disk import plan as disk_plan
-lazy from gateway.setup.etcd import plan as etcd
-lazy from gateway.setup.from_disks import plan as from_disks
 lazy from gateway.setup.model import Request
 lazy from gateway.setup.old_servers import plan
-lazy from gateway.setup.reset import plan as resetting
-lazy from gateway.setup.restart import plan as restarts
-lazy from gateway.setup.run import Planner
-lazy from gateway.setup.step import Step
 
 
 @click.group(invoke_without_command=True, subcommand_metavar="")
@@ -49,18 +40,6 @@ lazy from gateway.setup.step import Step
 @shared.mount_check_option
 @shared.yes_option
 @shared.dry_run_option
-# The aliases of `disk`, `machine`, `recover` and `cluster replace-secrets`.
-@click.option("--replace", type=WORD, hidden=True)
-@click.option("--remove", type=WORD, hidden=True)
-@click.option("--replace-disk", type=WORD, hidden=True)
-@click.option("--remove-disk", type=WORD, hidden=True)
-@click.option("--restart", is_flag=True, hidden=True)
-@click.option("--only-server", is_flag=True, hidden=True)
-@click.option("--rebuild", is_flag=True, hidden=True)
-@click.option("--from-backup", "backups", multiple=True, type=FILE, hidden=True)
-@click.option("--reset", is_flag=True, hidden=True)
-@click.option("--replace-secrets", is_flag=True, hidden=True)
-@click.option("--new-token", is_flag=True, hidden=True)
 @pass_app
 def setup(
     app: App,
@@ -69,18 +48,7 @@ def setup(
     address: str | None,
     join: bool,
     token_file: Path | None,
-    replace: str | None,
-    remove: str | None,
-    replace_disk: str | None,
-    remove_disk: str | None,
-    restart: bool,
     adopt: bool,
-    only_server: bool,
-    rebuild: bool,
-    backups: tuple[str, ...],
-    reset: bool,
-    replace_secrets: bool,
-    new_token: bool,
     backup_target: str | None,
     no_mount_check: bool,
     yes: bool,
@@ -104,61 +72,20 @@ def setup(
     """
     if click.get_current_context().invoked_subcommand is not None:
         return
-    if (rebuild and (replace or adopt or remove)) or (backups and (join or not rebuild)):
-        raise click.UsageError("--rebuild takes --disk, and either --join or --from-backup")
-    if witness and (disks or rebuild or not join):
+    if witness and (disks or not join):
         raise click.UsageError("--witness needs --join, and takes no --disk")
+    if join and adopt:
+        raise click.UsageError("give only one of --join and --adopt")
     request = Request(
         disks=shared.resolved(disks),
         address=address,
         join=join,
-        replace=replace,
-        remove=remove,
         adopt=adopt,
-        rebuild=rebuild and bool(disks),
-        backups=backups,
         check_mounts=not no_mount_check,
         settings=_settings(mail, backup_target),
         witness=witness,
     )
-    planners: dict[str, tuple[object, Planner | None]] = {
-        "--restart": (restart, partial(restarts.steps, dry_run=dry_run)),
-        "--replace-disk": (
-            replace_disk,
-            partial(disk_plan.replacement_steps, replace_disk or "", request),
-        ),
-        "--remove-disk": (remove_disk, partial(disk_plan.removal_steps, remove_disk or "")),
-        "--only-server": (only_server, None),
-        "--rebuild": (rebuild and not disks, _rebuild_steps),
-        "--reset": (reset, resetting.steps),
-    }
-    chosen = [option for option, (is_given, _) in planners.items() if is_given]
-    if new_token and dry_run:
-        raise click.UsageError("--new-token has no --dry-run")
-    if join + adopt + bool(remove) > 1 or (new_token and request != Request()):
-        raise click.UsageError("give only one of --join, --adopt, --remove and --new-token")
-    if chosen and (
-        len(chosen) > 1 or new_token or request != Request(check_mounts=not no_mount_check)
-    ):
-        raise click.UsageError(f"{chosen[0]} cannot be combined with these options")
-    if replace_secrets and (chosen or new_token or request != Request(join=join)):
-        raise click.UsageError("--replace-secrets cannot be combined with these options")
-    if new_token:
-        shared.print_token(app)
-    elif replace_secrets:
-        shared.replace_secrets(app, token_file, join=join, yes=yes, dry_run=dry_run)
-    elif only_server:
-        shared.give_up_servers(app, keep_disks=False, yes=yes, dry_run=dry_run)
-    elif chosen and (planner := planners[chosen[0]][1]):
-        shared.carry_out(app, planner, yes=yes, dry_run=dry_run)
-    else:
-        is_script = app.json or not sys.stdin.isatty()  # --replace only warns these
-        yes = yes or (is_script and bool(replace))
-        shared.set_up(app, request, token_file, yes=yes, dry_run=dry_run)
-
-
-def _rebuild_steps() -> list[Step]:
-    return from_disks.steps() if run.is_rebuilding() else etcd.steps()
+    shared.set_up(app, request, token_file, yes=yes, dry_run=dry_run)
 
 
 def _settings(mail: dict[str, Any], backup_target: str | None) -> dict[str, dict[str, Any]]:

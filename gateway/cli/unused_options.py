@@ -89,7 +89,7 @@ RULES: dict[str, list[Rule]] = {
     "rejoin": [_exclude("--data-is-lost", "--keep-data", "keep_data")],
     "report mail": [_exclude("--daily-at", "--test", "test")],
     "setup": [
-        _require("--replace --token-file", "--join", "join", refuses=True),
+        _require("--token-file", "--join", "join", refuses=True),
         _require("--no-mount-check", "--disk", "disks", refuses=True),
     ],
     "up": [

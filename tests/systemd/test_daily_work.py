@@ -94,7 +94,7 @@ def set_up(network):
     token = one.copygate(f"setup {disk_options()}")["token"]
     for machine in (two, three):
         machine.copygate(f"setup --join {disk_options()}", token)
-    four.copygate(f"setup --join {disk_options()}", one.copygate("setup --new-token")["token"])
+    four.copygate(f"setup --join {disk_options()}", one.copygate("machine token")["token"])
     one.copygate("volume create vol1 1G")
     one.copygate("volume create guest 1G")
     use_guest(one, "write")

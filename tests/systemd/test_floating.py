@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """A floating iSCSI address through the life of a cluster, under the load of a host without MPIO.
 
-With packages, the last release sets the cluster up. It lacks the unit copygate-portal.
+With packages, the last release sets the cluster up.
 """
 
 import contextlib
@@ -88,7 +88,7 @@ def check_last_stop(machine):
 
 def upgrade(machines):
     each(machines, lambda machine: machine.upgrade())
-    each(machines, lambda machine: machine.copygate("setup --restart"))
+    each(machines, lambda machine: machine.copygate("machine restart"))
     pending = "test -e /var/lib/copygate-setup/restart-deferred"
     wait_until(lambda: not any(m.succeeds(pending) for m in machines), interval=5, limits=15)
 
@@ -165,7 +165,7 @@ def add_and_remove_machine(network, machines):
     four.dropped = "-net_raw"
     four.shut_down()
     boot(four)
-    four.copygate(JOIN, one.copygate("setup --new-token")["token"])
+    four.copygate(JOIN, one.copygate("machine token")["token"])
     wait_until(lambda: shown(four, "ConditionTimestamp"), f"the start of {PORTAL}")
     assert (shown(four, "ConditionResult"), shown(four, "ActiveState")) == ("no", "inactive")
     four.dropped = one.dropped
@@ -174,9 +174,9 @@ def add_and_remove_machine(network, machines):
     wait_until(lambda: shown(four, "ActiveState") == "active", PORTAL)
     extend(one, 4)
     settle([*machines, four])
-    [advice] = re.findall(r"iscsi unexport .*", one.refusal("setup --remove node4 --yes"))
+    [advice] = re.findall(r"iscsi unexport .*", one.refusal("machine remove node4"))
     one.copygate(advice.replace("VOLUME", "vol1"))
-    one.copygate("setup --remove node4 --yes")
+    one.copygate("machine remove node4")
     four.shut_down()
 
 

@@ -206,8 +206,8 @@ def test_forgotten_machine_joins_a_finished_rebuild(network):
     setup = "setup --disk /mnt/d1"
     with network:
         one, two, three = prepared(reinstall(network, *deploy(network, 1, 2, 3, setup=setup)))
-        token = one.copygate(f"{setup} --rebuild --yes")["token"]
-        two.copygate(f"{setup} --rebuild --join", token)
+        token = one.copygate("recover from-disks --disk /mnt/d1 --yes")["token"]
+        two.copygate("recover from-disks --disk /mnt/d1 --join", token)
         one.copygate("recover from-disks --finish")
         assert "copygate recover" in three.refusal(f"{setup} --join", token)
         advice = three.advice()

@@ -264,7 +264,9 @@ def test_life_of_a_cluster(network):
             refusal = new.refusal(JOIN, token)
             assert "machine replace node1" in refusal
             token = two.follow(refusal, "machine token")["token"]
-            assert new.copygate(f"{JOIN} --replace node1", token)["survives_machine_loss"]
+            assert new.copygate(f"machine replace node1 {disk_options()}", token)[
+                "survives_machine_loss"
+            ]
             assert len(new.status()["chunkservers"]) == 3 * DISKS
             two.cut()
             load.check()

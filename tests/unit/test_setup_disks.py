@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""The plans of `copygate disk replace` and `--remove-disk`."""
+"""The plans of `copygate disk replace` and `disk remove`."""
 
 from dataclasses import replace
 

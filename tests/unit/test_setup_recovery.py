@@ -89,7 +89,7 @@ def alone():
 
 
 def give_up(facts, stop_after=None):
-    """Runs --only-server as run.py does. Returns the facts, and the steps that were made."""
+    """Runs last-server as run.py does. Returns the facts, and the steps that were made."""
     made, answer = [], Remote(facts.cached)
     while True:
         for step in last_server.plan(facts, replace(FOUND, is_alone=facts.remote is not None)):

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""The planners of `machine reset`, `--address` and `--replace-secrets`."""
+"""The planners of `machine reset`, `machine set-address` and `cluster replace-secrets`."""
 
 from dataclasses import replace
 

@@ -72,7 +72,7 @@ def test_option_gives_a_warning_only_where_it_has_no_effect(warned, silent, caps
         ("fs restore dir a --data s3://b --profile p", "fs restore s3://b a --profile p"),
         ("mds --etcd-prefix p restore /dev/null", "mds --etcd u --etcd-prefix p restore /dev/null"),
         ("volume list a --deleted", "volume list --deleted"),
-        ("setup --replace a", "setup --join --replace a"),
+        ("setup --token-file a", "setup --join --token-file a"),
         ("setup --no-mount-check", "setup --disk d --no-mount-check"),
         ("setup --join follow", "setup follow"),
         ("web --url u login", "web login --url u"),
