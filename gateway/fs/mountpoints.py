@@ -223,8 +223,7 @@ def _take_loss(path: Path) -> bool:
 
 def _has_exited(path: Path, gone: Mounted) -> bool:
     try:
-        for name in (f"device-{gone.device}", "lock"):  # earlier versions hold the latter
-            os.close(_lock(path, name, fcntl.LOCK_EX | fcntl.LOCK_NB))
+        os.close(_lock(path, f"device-{gone.device}", fcntl.LOCK_EX | fcntl.LOCK_NB))
     except BlockingIOError:
         return False
     return True

@@ -200,7 +200,9 @@ def rewrite_first_block(session, name):
     with session.core() as client, client.open_volume(name, allow_mixed=True) as volume:
         epoch = volume.info().epoch
         session.call(
-            MarkRollbackRequest(fileName=f"/{name}", epoch=epoch, source="", incomplete=True)
+            MarkRollbackRequest(
+                fileName=f"/{name}", epoch=epoch, source="", incomplete=True, take_over=True
+            )
         )
         volume.pwrite(OLD[:4096], 0)
 
@@ -230,7 +232,9 @@ def test_fenced_reader_makes_no_local_reads(mds, session, name):
         wait_until(lambda: reader.pread(4096, 0) and reader.stats().local_reads)
         epoch = writer.info().epoch
         session.call(
-            MarkRollbackRequest(fileName=f"/{name}", epoch=epoch, source="", incomplete=True)
+            MarkRollbackRequest(
+                fileName=f"/{name}", epoch=epoch, source="", incomplete=True, take_over=True
+            )
         )
         with pytest.raises(FencedError):
             wait_until(lambda: reader.block_status(4096, 0) is None)

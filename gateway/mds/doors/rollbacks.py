@@ -55,8 +55,7 @@ def _begin(
 ) -> cl.MarkRollbackResponse:
     """Sets the mark, and reports what the caller has to wait for before it writes."""
     info, name = found.info, request.operation[:TEXT_MAX] or ROLLBACK
-    take_over = request.take_over or not request.operation  # an earlier release does not tell
-    operation = volume_rules.rewrite(take_over=take_over, resumes=info.partialRollback)
+    operation = volume_rules.rewrite(take_over=request.take_over, resumes=info.partialRollback)
     states.check(txn, found, operation, states.OWN if name == REPLICATION else ())
     wanted = ns.Rewrite(operation=name, source=request.source[:SOURCE_MAX])
     if not info.partialRollback or info.rewrite != wanted:

@@ -92,7 +92,9 @@ async def test_completed_rollback_restores_the_size(client, still_exported):
         await export(client)
     for incomplete, size in ((True, 512), (False, 4096)):
         await client.call(
-            cl.MarkRollbackRequest(fileName="/v", epoch=0, source="/v@s", incomplete=incomplete)
+            cl.MarkRollbackRequest(
+                fileName="/v", epoch=0, source="/v@s", incomplete=incomplete, take_over=True
+            )
         )
         found = (await client.get_export(IQN)).record if still_exported else None
         record = found or await get_former_export(client, "/v")

@@ -217,7 +217,9 @@ async def begin_rollback(mds):
     session = opened.protoSession.sessionID
     take = ns.IncreaseFileEpochRequest(fileName="/v", sessionID=session)
     epoch = (await mds.call(take, ns.IncreaseFileEpochResponse)).fileInfo.epoch
-    mark = cl.MarkRollbackRequest(fileName="/v", epoch=epoch, source="/v@s", incomplete=True)
+    mark = cl.MarkRollbackRequest(
+        fileName="/v", epoch=epoch, source="/v@s", incomplete=True, take_over=True
+    )
     await mds.client.call(mark)
 
 
