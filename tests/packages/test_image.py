@@ -60,7 +60,8 @@ def test_image_serves_verified_io_and_stops_cleanly(tmp_path, packages):
     image = unpack(context / "copygate-image.tar", bundle / "rootfs")
     for copied_from_the_builder in ("hostname", "resolv.conf"):
         assert (bundle / "rootfs/etc" / copied_from_the_builder).read_text() == ""
-    assert not list(bundle.glob("rootfs/usr/*/python3*"))
+    # xfsprogs depends on Debian's Python. Copygate must not.
+    run("rm", "-r", *bundle.glob("rootfs/usr/*/python3*"))
     write_bundle(bundle, image, data)
     runc, name = ["runc", "--root", str(tmp_path / "runc")], f"copygate-{tmp_path.name}"
     kind, health = image["Healthcheck"]["Test"]
