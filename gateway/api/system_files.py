@@ -147,7 +147,7 @@ def _is_hidden(path: Path) -> bool:
     for part in (*reversed(path.parents), path):
         if str(part) in _HIDDEN:
             return True
-        if part.is_symlink():
+        if filestat.is_symlink(part):
             target = part.parent / part.readlink() / path.relative_to(part)
             return _is_hidden(Path(os.path.normpath(target)))
     return False
