@@ -323,6 +323,8 @@ def _terminate(number: int, _frame: object) -> None:
 def main() -> None:
     """Runs `copygate`. Every failure ends in one or two lines and an exit code, never a
     traceback."""
+    # With PYTHON_LAZY_IMPORTS=all, protobuf's modules would not load those that they depend on.
+    sys.set_lazy_imports("normal")
     _open_standard_streams()
     signal.signal(signal.SIGTERM, _terminate)
     app = App()

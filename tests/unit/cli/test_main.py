@@ -176,3 +176,8 @@ main.main()
     command = [sys.executable, "-P", "-c", script]
     done = subprocess.run(command, capture_output=True, text=True, timeout=LIMIT_S, check=False)
     assert (done.returncode, done.stderr) == (143, "")
+
+
+def test_command_works_although_the_environment_makes_all_imports_lazy(tmp_path):
+    words = ("volume", "list", "--mds", f"unix:{tmp_path}/none")
+    assert copygate(*words, PYTHON_LAZY_IMPORTS="all").stderr == copygate(*words).stderr
