@@ -80,8 +80,8 @@ deps: ## Install the Debian packages needed to build and run
 define NO_PYTHON
 Copygate needs Python 3.15 or later, but `$(firstword $(PYTHON)) --version` says: $(shell $(firstword $(PYTHON)) --version 2>&1)
 Install it with one of these commands:
-    uv python install 3.15
     micromamba create --prefix /opt/python3.15 --channel conda-forge python=3.15
+    uv python install 3.15
 If it is not in PATH, name it: make PYTHON=/opt/python3.15/bin/python3
 The packages of `make deb` carry their own Python
 endef
