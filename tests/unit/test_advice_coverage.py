@@ -233,6 +233,6 @@ def test_advised_commands_and_their_options_exist():
 
 def test_each_command_that_setup_or_recovery_advises_is_run_from_a_message():
     tests = "".join(path.read_text() for path in (ROOT / "tests/systemd").glob("test_*.py"))
-    followed = {resolve(words)[0] for words in re.findall(r'\.follow\([^\n]*?, "([^"$]+)', tests)}
+    followed = {resolve(words)[0] for words in re.findall(r'\.follow\([^\n]*?, "(\w[^"$]*)', tests)}
     advised = {resolve(line)[0] for line in setup_advice() if not SHOWING.fullmatch(line)}
     assert advised == followed | SETUP_NOT_RUN.keys()

@@ -241,11 +241,13 @@ def test_reset_keeps_the_disks_of_a_given_up_server_and_of_a_rebuild(is_rebuild)
     assert [step.arguments[0].disks for step in steps if step.name == "erase"] == [()]
 
 
-def test_learner_that_survives_the_forced_start_is_removed(monkeypatch):
+def test_learner_that_survives_the_forced_start_is_removed(monkeypatch, tmp_path):
     own, calls = remote(3).cluster.servers[0], []
     members = [Fake(id=1, name=own.member, is_learner=False), Fake(id=2, name="", is_learner=True)]
     monkeypatch.setattr(etcd_repair, "_start", lambda *_: None)
-    monkeypatch.setitem(etcd_repair.state.STORES, "etcd", Fake(glob=lambda _: ["snapshot"]))
+    (tmp_path / "snap").mkdir()
+    (tmp_path / "snap/1.snap").touch()
+    monkeypatch.setitem(etcd_repair.state.STORES, "etcd", tmp_path)
     monkeypatch.setattr(etcd_repair.etcd, "list_members", lambda _: members)
     monkeypatch.setattr(etcd_repair.etcd, "call", lambda *given: calls.append(given[1:3]))
     etcd_repair._force_alone(own)

@@ -5,6 +5,7 @@ from gateway.api import clones
 from gateway.base.progress import Monitor
 from gateway.base.session import Session
 from gateway.client.mds import MdsClient
+from gateway.client.servers import Servers
 from gateway.proto import nameserver2_pb2 as ns
 
 
@@ -16,7 +17,11 @@ def test_only_the_clone_that_was_copied_is_let_go(monkeypatch, tmp_path) -> None
         sent.append(request)
         return ns.GetFileInfoResponse(fileInfo={"id": 8, "fileType": 1, "allocatedBytes": 0})
 
+    async def probe(*_):
+        return True
+
     monkeypatch.setattr(MdsClient, "_call", call)
+    monkeypatch.setattr(Servers, "probe", probe)
     with Session(f"unix:{tmp_path}/none", identity="none") as session:
         clones.let_go(session, "/copy", 7, Monitor())
     assert [one.fileId for one in sent if isinstance(one, ns.DetachCloneRequest)] == [7]
