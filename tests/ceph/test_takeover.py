@@ -49,6 +49,12 @@ except errors.CopygateError as error:
 def pause_library(tmp_path_factory):
     library = tmp_path_factory.mktemp("pause") / "pause.so"
     needed = ["-Wl,--no-as-needed", "-l:librbd.so.1", "-l:librados.so.2"]
+    # Otherwise librbd loads Debian's OpenSSL first, which is too old for a Python with its own.
+    needed += [
+        "-l:libcrypto.so.3",
+        "-l:libssl.so.3",
+        f"-Wl,--enable-new-dtags,-rpath,{sys.base_prefix}/lib",
+    ]
     run("cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("pause.c"), *needed)
     return library
 
