@@ -154,7 +154,7 @@ def compose(document: Document, sender: Address, recipient: Address) -> EmailMes
 
 def _tls_context(ca_file: str | None) -> ssl.SSLContext:
     if ca_file is None:
-        return ssl.create_default_context()
+        return lenient(ssl.create_default_context())
     pem = read_text(ca_file, "the SMTP server's authority").encode("ascii", "ignore").decode()
     with contextlib.suppress(ssl.SSLError):
         if pem:  # without data, the context would trust the system's authorities

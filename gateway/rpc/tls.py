@@ -28,7 +28,7 @@ def client_context(identity: Identity) -> ssl.SSLContext:
 
 
 def lenient(context: ssl.SSLContext) -> ssl.SSLContext:
-    """For an authority that the user has named. From 3.13 on, Python would reject one without a
+    """For an authority that the user has named or installed. Python would reject one without a
     key usage, which `openssl req` omits and other programs accept."""
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     return context

@@ -3,7 +3,6 @@
 # ruff: noqa: S106
 
 import asyncio
-import ssl
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from html.parser import HTMLParser
@@ -320,15 +319,11 @@ def test_password_that_is_not_ascii_works_without_the_mechanism_plain(certificat
         assert len(server.mails) == 1
 
 
-def test_authority_without_key_usage_is_trusted_by_python_3_13(certificates, client, monkeypatch):
-    def strict(create=ssl.create_default_context, **options):
-        context = create(**options)
-        context.verify_flags |= ssl.VERIFY_X509_STRICT
-        return context
-
+@pytest.mark.parametrize("ca", ["good", None], ids=["named", "of the system"])
+def test_authority_without_key_usage_is_trusted(certificates, client, monkeypatch, ca):
+    monkeypatch.setenv("SSL_CERT_FILE", str(certificates / "good-ca.crt"))
     with MailServer(certificates) as server:
-        monkeypatch.setattr(ssl, "create_default_context", strict)
-        client(server).send(HELLO, OPS)
+        client(server, ca).send(HELLO, OPS)
         assert len(server.mails) == 1
 
 
