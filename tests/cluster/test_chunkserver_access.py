@@ -6,6 +6,7 @@ import hmac
 import itertools
 import struct
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -147,7 +148,9 @@ def call(caller: Caller, name: str) -> Reply:
 
 def is_cut_off(caller: Caller, name: str = "GetLeader") -> bool:
     try:
-        return call(caller, name).refused
+        # With OpenSSL 3.6, EPIPE stays in the thread's error queue and fails its other connections.
+        with ThreadPoolExecutor(1) as thread:
+            return thread.submit(call, caller, name).result().refused
     except (ConnectionError, TimeoutError, OSError) as error:
         assert not isinstance(error, TimeoutError)
         return True

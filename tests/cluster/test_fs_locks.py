@@ -181,7 +181,9 @@ def test_a_signal_ends_the_wait_and_leaves_no_lock(files):
 
 def test_sqlite_keeps_every_row_from_connections_that_stay_open(files):
     paths = [side.with_name("db") for side in files]
-    connections = [sqlite3.connect(path, LIMIT_S, check_same_thread=False) for path in paths]
+    connections = [
+        sqlite3.connect(path, timeout=LIMIT_S, check_same_thread=False) for path in paths
+    ]
     connections[0].execute("create table t (value)")
 
     def insert(connection):

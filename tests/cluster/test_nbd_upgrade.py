@@ -485,13 +485,13 @@ def test_a_successor_that_does_not_start_changes_nothing(server: Upgraded) -> No
 
 def test_another_version_s_state_is_refused(server: Upgraded) -> None:
     """And one that is cut off anywhere."""
-    volume = struct.pack(">Q4sQQ2sQ", 4, b"disk", 0, 2, b"id", 7)
-    state = struct.pack(">QQ", 1, 1) + volume
-    unknown = struct.pack(">Q", FORMAT + 1) + state[8:]
+    volume = struct.pack(">Q4sQQ2sQQ", 4, b"disk", 0, 2, b"id", 7, 1)
+    state = struct.pack(">QQ", FORMAT, 1) + volume
+    unknown = [struct.pack(">Q", other) + state[8:] for other in (FORMAT - 1, FORMAT + 1)]
     where = {"mds": server.stack.mds_address, "owner": "copygate"}
     with socket.create_server(("127.0.0.1", 0)) as listener:
         Server([listener.fileno()], **where, legacy=(state, [])).stop()
-        for wrong in (unknown, *(state[:at] for at in range(len(state)))):
+        for wrong in (*unknown, *(state[:at] for at in range(len(state)))):
             with pytest.raises(CopygateError):
                 Server([listener.fileno()], **where, legacy=(wrong, []))
 

@@ -36,6 +36,7 @@ from gateway.nbd.relay import HANDSHAKES_MAX
 from gateway.nbd.tls import Tls
 from gateway.rpc.endpoint import Endpoint
 from gateway.rpc.sockets import raise_open_files
+from gateway.rpc.tls import lenient
 
 MIB = 1 << 20
 FLAGS = struct.pack(">I", 3)
@@ -123,7 +124,7 @@ def relay_of(pid):
 
 
 def python_tls(served, version=ssl.TLSVersion.TLSv1_3):
-    context = ssl.create_default_context(cafile=served.client / "ca-cert.pem")
+    context = lenient(ssl.create_default_context(cafile=served.client / "ca-cert.pem"))
     context.load_cert_chain(served.client / "client-cert.pem", served.client / "client-key.pem")
     context.maximum_version = version
     link = served.raw()
