@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pairs
 from block_loads import OURS, Run
-from block_servers import Up
+from block_servers import Server, Up
 from compat.releases import CURRENT, LATEST, build_release
 from measure import Job
 from targets import Target
@@ -25,6 +25,12 @@ def _command(up: Up, words: str) -> Run:
     up.copygate(*words.split())
     after = resource.getrusage(resource.RUSAGE_CHILDREN)
     return {"iops": 1 / (after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime)}
+
+
+def _load(server: Server, job: Job) -> Run:
+    if job.rw == "randread":  # some hosts take unused pages back
+        server.run(Job("read", "1m", 8, str(_SIZE)))
+    return server.run(job)
 
 
 def measure_last_release(folder: Path, rounds: int) -> list[Target]:
@@ -48,7 +54,7 @@ def measure_last_release(folder: Path, rounds: int) -> list[Target]:
             server.run(Job("write", "1m", 8, str(_SIZE)))
         for rw in ("randread", "randwrite"):
             job = Job(rw, "4k", 32, str(_SIZE), seconds=3, same_offsets=False)
-            turns = {name: partial(server.run, job) for name, server in servers.items()}
+            turns = {name: partial(_load, server, job) for name, server in servers.items()}
             runs = pairs.take_turns(rw, turns, max(rounds, _ROUNDS), extends=True)
             ratio = pairs.ratio(runs[OURS], runs[LATEST])
             rates = (pairs.rate(runs[name]) for name in builds)
