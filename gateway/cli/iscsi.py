@@ -139,7 +139,7 @@ _RUN_DIR = click.option(
 @click.option("--allow-remote", is_flag=True, help="Allow portals other than loopback.")
 @click.option(
     "--anyone/--not-anyone", "anyone", default=None,
-    help="Allow remote portals without --chap or --acl. This removes the only protection: any "
+    help="Allow remote portals without --chap or --acl, and all users at loopback portals. Any "
     "client that can connect can read and write the volume.",
 )  # fmt: skip
 @_RUN_DIR

@@ -249,6 +249,16 @@ def belongs_to_other(socket_path: str, mds: str) -> bool:
     return local_cluster.is_other(Path(socket_path).parent, named)
 
 
+def mds_sockets(mds: str) -> list[Path]:
+    """The sockets that the metadata servers `mds` have on this machine."""
+    named = [parse_endpoint(text.strip(), "--mds") for text in mds.split(",")]
+    found = [Path(one.path) for one in named if one.is_unix]
+    for base in filter(_is_safe, [] if found else folders()):
+        here = (about.parent for about in base.glob(f"*/{local_cluster.ABOUT}"))
+        found += [folder / MDS for folder in here if not local_cluster.is_other(folder, named)]
+    return found
+
+
 def _conflict(store: Store, identity: str | None, grpc: str | None) -> str | None:
     """Which of the client's options names another cluster than the store."""
     about = store.about()

@@ -19,6 +19,7 @@ from gateway.iscsi import rules
 
 ADDRESSES_MAX = 32
 _SCANNED_MAX = 1024
+_TABLE_READS = 3
 _SIOCGIFCONF, _SIOCGIFFLAGS, _SIOCGIFNETMASK = 0x8912, 0x8913, 0x891B
 _IFF_RUNNING = 0x40
 _IFREQ_SIZE = struct.calcsize("16sLLHBBB0L")
@@ -49,15 +50,37 @@ def assigned() -> set[str]:
 
 def connections(ip: str, port: int) -> list[str]:
     """The other ends of the established TCP connections to an address of this machine, sorted."""
-    address, found = ipaddress.ip_address(ip), []
-    words = struct.Struct(f"{len(address.packed) // 4}I")
-    local = "".join(f"{word:08X}" for word in words.unpack(address.packed)) + f":{port:04X}"
-    with contextlib.suppress(OSError):
-        table = Path("/proc/net/tcp" if address.version == 4 else "/proc/net/tcp6").read_text()
-        for peer, peer_port in re.findall(rf": {local} (\w+):(\w+) 01 ", table):
-            packed = words.pack(*(int(word, 16) for word in re.findall(".{8}", peer)))
-            found.append(rules.format_portal(str(ipaddress.ip_address(packed)), int(peer_port, 16)))
+    found = []
+    for peer, peer_port in re.findall(rf": {_in_table(ip, port)} (\w+):(\w+) 01 ", _tcp_table(ip)):
+        packed = b"".join(struct.pack("I", int(word, 16)) for word in re.findall(".{8}", peer))
+        found.append(rules.format_portal(str(ipaddress.ip_address(packed)), int(peer_port, 16)))
     return sorted(found)
+
+
+def peer_uid(own: tuple[str, int], peer: tuple[str, int]) -> int | None:
+    """The user who made the socket at the other end of a connection within this machine.
+
+    None unless that socket is established and has an inode: the kernel lists a closed one as
+    root's. A read of the table can skip a line while other sockets close, so it is repeated.
+    """
+    prefixes = ("",) if ":" in own[0] else ("", "::ffff:")  # an IPv6 socket can use IPv4
+    for prefix in prefixes * _TABLE_READS:
+        ends = " ".join(_in_table(prefix + ip, port) for ip, port in (peer, own))
+        line = rf": {ends} 01 \S+ \S+ \S+ +(\d+) +\d+ [1-9]"
+        if found := re.search(line, _tcp_table(prefix + own[0])):
+            return int(found[1])
+    return None
+
+
+def _tcp_table(ip: str) -> str:
+    with contextlib.suppress(OSError):
+        return Path("/proc/net/tcp6" if ":" in ip else "/proc/net/tcp").read_text()
+    return ""
+
+
+def _in_table(ip: str, port: int) -> str:
+    words = struct.iter_unpack("I", ipaddress.ip_address(ip).packed)
+    return "".join(f"{word:08X}" for (word,) in words) + f":{port:04X}"
 
 
 def prefix_bits(ip: str, interface: str) -> int | None:

@@ -32,6 +32,7 @@ from gateway.iscsi import activation, addresses, control, discovery, metrics, re
 from gateway.iscsi.claims import Claims
 from gateway.iscsi.holder import Holder
 from gateway.iscsi.launch import metrics_endpoint
+from gateway.iscsi.local_users import LocalUsers
 from gateway.iscsi.logins import Logins
 from gateway.iscsi.placement import Placement
 from gateway.iscsi.plan import Wanted
@@ -85,7 +86,8 @@ class Gateway:
         self._poke = asyncio.Event()
         self._holder = Holder(client, access.gateway, self._targets, self._poke.set)
         self._claims = Claims(self._targets, self._holder.holds)
-        self._portals = Portals(self._claims.await_luns)
+        self._users = LocalUsers(access.mds)
+        self._portals = Portals(self._claims.await_luns, self._users)
         self._logins = Logins(self._targets)
         self._problems: dict[str, str] = {}
         self._lost: dict[str, str] = {}
@@ -256,6 +258,8 @@ class Gateway:
         """Waits for a change, and reads the records that are ours."""
         first = self._revision is None or self._mds_problem is not None
         revision, entries = await self._list(None if first else self._revision)
+        if first:
+            await asyncio.to_thread(self._users.learn)
         if entries is not None:
             self._tell_targets(entry.record for entry in entries)
             mine: dict[str, tuple[int, ExportRecord]] = {}

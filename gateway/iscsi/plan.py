@@ -61,6 +61,8 @@ class Wanted:
     discovery_chap: bool = False
     floating: str = ""
     """The floating IP address, if that is the portal's."""
+    any_user: bool = False
+    """Without CHAP, a loopback portal also admits users who may not use the cluster."""
 
 
 @dataclass(frozen=True)

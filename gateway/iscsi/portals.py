@@ -14,7 +14,8 @@ from gateway.daemon import background
 from gateway.iscsi import discovery_chap, rules
 from gateway.iscsi.handover import Handover
 from gateway.iscsi.listeners import Listeners
-from gateway.iscsi.login_socket import SERVICE_UNAVAILABLE, LoginSocket, Request
+from gateway.iscsi.local_users import LocalUsers
+from gateway.iscsi.login_socket import NOT_AUTHORIZED, SERVICE_UNAVAILABLE, LoginSocket, Request
 from gateway.iscsi.plan import Wanted
 
 WAITING_MAX = 256
@@ -28,6 +29,9 @@ class Member(Protocol):
     @property
     def wanted(self) -> Wanted: ...
 
+    @property
+    def checks_user(self) -> bool: ...
+
     def note_refusal(self, initiator: str, address: str, reason: str) -> None: ...
 
 
@@ -35,7 +39,12 @@ class Portals:
     """A portal listens while at least one target has opened it. A login to a target with a floating
     address waits for `await_luns`, which gets the target's name."""
 
-    def __init__(self, await_luns: Callable[[str], Awaitable[None]] | None = None) -> None:
+    def __init__(
+        self,
+        await_luns: Callable[[str], Awaitable[None]] | None = None,
+        users: LocalUsers | None = None,
+    ) -> None:
+        self._users = users or LocalUsers()
         self._listeners = Listeners(self._begin, self._is_floating)
         self._await_luns = await_luns
         self._members: dict[Member, dict[str, Handover]] = {}
@@ -120,16 +129,20 @@ class Portals:
             if targets:
                 user = await discovery_chap.authenticate(login, first, [t.wanted for t in targets])
         except discovery_chap.RefusedError as error:
-            if time.monotonic() >= self._logged_s + REFUSAL_LOG_S:
-                self._logged_s = time.monotonic()
-                shown = re.sub(r"[^!-~]", "?", initiator.lower()) or "?"
-                targets[0].note_refusal(shown, f"[{peer}]" if ":" in peer else peer, str(error))
+            self._note_refusal(targets[0], first, peer, str(error))
             return
         if user is None:
             await self._hand_over(login, first, portal, targets, {})
         else:
             keys = {"InitiatorName": initiator, "CHAP_N": user, "StatSN": str(login.responses)}
             await self._hand_over(login, await login.peek(), portal, targets, keys)
+
+    def _note_refusal(self, target: Member, request: Request, peer: str, reason: str) -> None:
+        if time.monotonic() >= self._logged_s + REFUSAL_LOG_S:
+            self._logged_s = time.monotonic()
+            initiator = request.keys.get("InitiatorName", "")[: rules.NAME_MAX]
+            shown = re.sub(r"[^!-~]", "?", initiator.lower()) or "?"
+            target.note_refusal(shown, f"[{peer}]" if ":" in peer else peer, reason)
 
     async def _hand_over(
         self,
@@ -139,7 +152,18 @@ class Portals:
         targets: list[Member],
         keys: dict[str, str],
     ) -> None:
-        """Any of the targets will do. One whose tgtd does not respond comes last."""
+        """Any of the targets will do. One whose tgtd does not respond comes last.
+
+        A tgtd gets no connection of a user whom its target does not admit, whatever the request
+        names: a later request of the login could name that target.
+        """
+        if rules.is_local_portal(portal) and any(target.checks_user for target in targets):
+            own, peer = login.connection.getsockname()[:2], login.connection.getpeername()[:2]
+            if reason := await asyncio.to_thread(self._users.refusal, own, peer):
+                if all(target.checks_user for target in targets):
+                    self._note_refusal(targets[0], request, peer[0], reason)
+                    return login.respond(request, status=NOT_AUTHORIZED)
+                targets = [target for target in targets if not target.checks_user]
         tgtds = [
             tgtd
             for target in targets

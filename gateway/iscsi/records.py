@@ -396,6 +396,7 @@ def wanted(record: ExportRecord, access: Access) -> Wanted | None:
         portals=frozenset(rules.check_portal(portal) for portal in mine.portals),
         discovery_chap=record.discovery_chap,
         floating=floating.ip_of(record),
+        any_user=record.anyone,
     )
 
 

@@ -156,6 +156,11 @@ class Target:
         return self._is_enforced or not self._has_listened
 
     @property
+    def checks_user(self) -> bool:
+        """Whether a loopback portal admits only the cluster's users. tgtd may not have CHAP yet."""
+        return not self._wanted.any_user and not (self._wanted.chap and self._present.incoming)
+
+    @property
     def open_portals(self) -> int:
         """The number of portals at which initiators can connect."""
         return len(self._present.portals) - len(self._lost_portals())
@@ -272,7 +277,7 @@ class Target:
 
     def note_refusal(self, initiator: str, address: str, reason: str) -> None:
         """Logs and keeps a refused login that has not reached tgtd."""
-        self._relay(f"copygate: login refused: {initiator} at {address}: {reason} (discovery)")
+        self._relay(f"copygate: login refused: {initiator} at {address}: {reason} (at the portal)")
 
     async def sessions(self) -> list[Connection]:
         """Who is logged in. Raises a CopygateError when tgtd does not answer.

@@ -35,7 +35,7 @@ class IscsiVolume:
     reason: str | None
     """Why the volume is not served; None if it is."""
     restricted: bool = False
-    """The target has CHAP or an ACL."""
+    """The target has CHAP or an ACL, or admits only the cluster's users."""
 
 
 @dataclass(frozen=True)

@@ -76,7 +76,8 @@ async def serve_iscsi(
     )
     await gateway.settled(revision)
     _, entries = await _with_cluster(session, export_records.list_exports)
-    restricted = {one.record.iqn for one in entries if one.record.chap_user or one.record.acl}
+    found = (entry.record for entry in entries)
+    restricted = {one.iqn for one in found if one.chap_user or one.acl or not one.anyone}
     return {
         lun["volume"].lstrip("/"): IscsiVolume(
             iqn=target["iqn"],

@@ -2,6 +2,7 @@
 """Nobody gets in by default: another user of the machine neither reads nor changes a volume."""
 
 import contextlib
+import json
 import os
 import shutil
 import sys
@@ -10,7 +11,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from support import iscsi
+from support.iscsi_service import secret_file
 from support.libnbd import close, connect
+from support.process import free_port
 from support.tools import CLEAN_ENV, COPYGATE, copygate, copygate_json, run
 from support.up import Up
 from support.waiting import wait_until
@@ -23,6 +27,7 @@ as_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as oth
 STRANGER = 12345
 GROUP = "games"  # Debian has it, and nobody is in it
 GROUP_ID = 60
+MEMBER = 5  # the user games
 
 # As much as a program of one's own can try: each socket and each port, as each protocol's client.
 INTRUDER = """
@@ -115,6 +120,40 @@ def test_a_group_that_is_named_may_use_the_store(open_folder: Path) -> None:
         as_user(COPYGATE, "import", image, "theirs", groups=str(GROUP_ID))
         assert "disk" in as_user("nbdinfo", up.uri, groups=str(GROUP_ID))
         assert "this user has no cluster running" in as_user(COPYGATE, "volume", "list", status=8)
+
+
+@as_root
+@pytest.mark.skipif(bool(iscsi.missing()), reason="needs tgtd")
+def test_loopback_export_without_chap_admits_only_the_users_of_the_cluster(open_folder):
+    def admits(portal, uid, login=""):
+        url = f"iscsi://{login}{portal}/{target}/1"
+        who = ("--reuid", str(uid), "--regid", str(uid), "--clear-groups")
+        return not run("setpriv", *who, "iscsi-readcapacity16", url, status=None).returncode
+
+    def export(*words):
+        copygate("iscsi", "export", "disk", *words, *run_dir)
+
+    four, six = f"127.0.0.1:{free_port()}", f"[::1]:{free_port()}"
+    run_dir, secret = ("--run-dir", str(open_folder / "g")), "0123456789abcdef"
+    with Up(open_folder, "--group", GROUP, "--iscsi", four, *run_dir) as up:
+        target = up.ready["iscsi"]["disk"]["iqn"]
+        export("--portal", four, "--portal", six)
+        for portal in (four, six, four.replace("127.0.0.1", "[::ffff:127.0.0.1]")):
+            assert admits(portal, 0)
+            assert admits(portal, MEMBER)
+            assert not admits(portal, STRANGER)
+        assert target in run("iscsi-ls", f"iscsi://{four}").stdout
+        assert target not in as_user("iscsi-ls", f"iscsi://{four}", status=None)
+        shown = json.loads(copygate("iscsi", "sessions", "--json", *run_dir).stdout)
+        assert f"user {STRANGER}" in shown["refused"][0]["reason"]
+
+        export("--acl", "iqn.2007-10.com.github:sahlberg:libiscsi:iscsi-readcapacity16")
+        assert [admits(four, uid) for uid in (0, STRANGER)] == [True, False]
+        export("--chap", "u", "--chap-secret-file", secret_file(open_folder, secret))
+        assert admits(four, STRANGER, f"u%{secret}@")
+        assert not admits(four, STRANGER)
+        export("--no-chap", "--anyone")
+        assert admits(four, STRANGER)
 
 
 def test_who_opens_a_port_is_told_what_that_means(tmp_path: Path) -> None:

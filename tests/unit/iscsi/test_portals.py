@@ -15,7 +15,7 @@ NAME = "iqn.2026-11.test:a"
 class Target:
     """Also its own tgtd."""
 
-    is_behind = False
+    is_behind = checks_user = False
 
     def __init__(self, portal):
         self.wanted = SimpleNamespace(iqn=NAME, floating="127.0.0.1", portals=[portal])
