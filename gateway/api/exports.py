@@ -13,6 +13,7 @@ from gateway.api import (
     export_confirmation,
     export_connections,
     export_floating,
+    export_guards,
     export_script,
     export_state,
     gateway_portals,
@@ -164,6 +165,7 @@ class Exports:
         all_gateways: bool = False,
         network: str | None = None,
         floating: str | None = None,
+        force: bool = False,
     ) -> Exported:
         """Exports a volume or snapshot, or changes its export; omitted settings keep their values.
 
@@ -184,6 +186,9 @@ class Exports:
 
         `floating` is an unused address, as ADDRESS/BITS, which becomes the target's only portal and
         moves between the gateways in its subnet. The call then waits until one of them has it.
+
+        Without `force`, raises BusyError for a block size that does not suit the volume's
+        partitions, and for a new block size or LUN while the target has a session.
         """
         if floating is not None and (gateway or portals or group is not None or network):
             raise InvalidArgumentError(
@@ -228,6 +233,8 @@ class Exports:
             change = replace(change, read_only=True)
         if gateway is not None:
             self._check_gateway(gateway)
+        if not force:
+            export_guards.check_change(session, change)
         around = self._surroundings(add_local) if gateway is None else None
         serving = self._gateways_by_target()
 
@@ -294,14 +301,19 @@ class Exports:
         gateway: str | None = None,
         if_id: int | None = None,
         if_revision: int | None = None,
+        force: bool = False,
     ) -> Unexported:
         """Removes a volume's export, or one gateway of it. Succeeds if there is no export.
+
+        Without `force`, raises BusyError if a host that is logged in would lose the volume.
 
         Waits until the running gateways have ended the volume's writes; see `unconfirmed`. With
         `if_id`, raises NotFoundError if the name has passed to a volume with another ID, and with
         `if_revision` if the target has another revision.
         """
         path = volume_path(volume)
+        if not force:
+            export_guards.check_removal(self._session, path, gateway)
         serving = self._gateways_by_target()
         iqn, revision = remove_export(self._session, path, gateway, if_id, if_revision)
         if iqn is None:

@@ -142,6 +142,11 @@ _RUN_DIR = click.option(
     help="Allow remote portals without --chap or --acl, and all users at loopback portals. Any "
     "client that can connect can read and write the volume.",
 )  # fmt: skip
+@click.option(
+    "--force", is_flag=True,
+    help="Change the block size of a partitioned volume, or the block size or LUN while a host is "
+    "logged in.",
+)  # fmt: skip
 @_RUN_DIR
 @pass_app
 def export(
@@ -248,16 +253,24 @@ def _show_export(result: Exported) -> None:
     help="Remove only this gateway from the target, which all its volumes share. If it is the only "
     "gateway, remove only VOLUME.",
 )  # fmt: skip
+@click.option(
+    "--force", is_flag=True,
+    help="Also take the disk from hosts that are logged in. They lose the writes in their caches.",
+)  # fmt: skip
 @_RUN_DIR
 @pass_app
-def unexport(app: App, volume: str, *, gateway: str | None, run_dir: Path | None) -> int:
+def unexport(
+    app: App, volume: str, *, gateway: str | None, force: bool, run_dir: Path | None
+) -> int:
     """Remove the iSCSI export of a volume.
+
+    The command is refused if a host that is logged in to the target would lose the disk.
 
     Commands to its LUN fail from then on. If the target has no other LUN, its sessions are closed.
     The volume is not deleted. The command also succeeds if VOLUME is not exported. It exits with
     status 1 if a running gateway does not confirm that the volume's writes have ended.
     """
-    result = _exports(app, run_dir).delete(volume, gateway=gateway)
+    result = _exports(app, run_dir).delete(volume, gateway=gateway, force=force)
     state = "no longer" if result.changed else "not"
     where = f" through gateway {gateway}" if gateway else ""
     app.emit(result, lambda: click.echo(f"{result.volume} is {state} exported{where}"))

@@ -9,6 +9,7 @@ from gateway.volumes import namespace, permission
 lazy from gateway.base.progress import Monitor
 lazy from gateway.base.session import Session
 lazy from gateway.core import Volume
+lazy from gateway.records import Volume as VolumeRecord
 
 TIMEOUT_S = 10.0
 
@@ -20,8 +21,25 @@ def detect_unrecorded(session: Session, path: str) -> int | None:
     record a guess for good.
     """
     record = namespace.get(session, path)
-    has_data = record.allocated or record.is_clone or record.is_snapshot or record.link is not None
-    if record.block_size or not has_data:
+    return None if record.block_size else _used_size(session, path, record)
+
+
+def check_change(session: Session, path: str, size: int) -> None:
+    """Raises BusyError if the volume was partitioned or formatted for another block size."""
+    record = namespace.get(session, path)
+    if size != record.block_size and (used := _used_size(session, path, record)) not in (
+        None,
+        size,
+    ):
+        raise BusyError(
+            f"{path} is partitioned or formatted for blocks of {used} bytes",
+            hint=f"with {size}, hosts would not find its data; to change it anyway, use --force",
+        )
+
+
+def _used_size(session: Session, path: str, record: VolumeRecord) -> int | None:
+    """Partitions that show no size were made with the recorded one."""
+    if not (record.allocated or record.is_clone or record.is_snapshot or record.link is not None):
         return None
     permission.check(session, path, Operation.OPEN)
     try:
@@ -31,12 +49,17 @@ def detect_unrecorded(session: Session, path: str) -> int | None:
                 path, read_only=True, io_timeout=TIMEOUT_S, open_timeout=TIMEOUT_S
             ) as volume,
         ):
-            return sectors.detect(volume.pread, volume.info().size)
+            found = sectors.detect(volume.pread, volume.info().size)
+            is_recorded = not found and record.block_size and sectors.is_partitioned(volume.pread)
+            return record.block_size if is_recorded else found
     except OperationCancelledError:
         raise
     except CopygateError as error:
         error.message = f"cannot read {path} to find its block size: {error.message}"
-        advice = "to export it without reading it, give --4kn or --512e to `copygate iscsi export`"
+        advice = (
+            "to export it without reading it, give --force with --4kn or --512e to "
+            "`copygate iscsi export`"
+        )
         error.hint = f"{error.hint}; {advice}" if error.hint else advice
         raise
 

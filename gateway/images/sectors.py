@@ -48,6 +48,11 @@ def detect(pread: Callable[[int, int], bytes], disk_size: int) -> int | None:
     return stated if stated in SIZES else None
 
 
+def is_partitioned(pread: Callable[[int, int], bytes]) -> bool:
+    """Whether the disk has a partition table. One that `detect` cannot judge may suit any size."""
+    return bool(_partitions(bytes(pread(_READ_BYTES, 0))))
+
+
 def _partitions(sector: bytes) -> list[tuple[int, int]]:
     """The type and first block of each partition in a master or extended boot record."""
     if sector[510:512] != b"\x55\xaa":

@@ -185,7 +185,7 @@ class Gateway:
         return {
             "iqn": iqn,
             "serving": target is not None and target.serves,
-            "reason": reason,
+            "reason": reason or (target.reason if target else None),  # it may have changed since
             "portals": list(mine.portals),
             "group": mine.group,
             "luns": [

@@ -42,6 +42,7 @@ class ExportSettings(Body):
     all_gateways: bool = False
     network: str | None = None
     floating: str | None = None
+    force: bool = False
 
 
 def find(user: User, name: str) -> ExportConnections | None:
@@ -93,11 +94,13 @@ def export_volume(
 def unexport_volume(
     user: User,
     name: str,
+    *,
     gateway: str | None = None,
     if_id: int | None = None,
     if_revision: int | None = None,
+    force: bool = False,
 ) -> Unexported:
-    """As `copygate iscsi unexport`. Connected initiators lose the disk."""
+    """As `copygate iscsi unexport`. With `force`, connected initiators lose the disk."""
     if not user.is_admin:  # an export that the caller cannot see would count as removed
         raise AccessError("removing an export needs the role admin")
     if gateway == "":  # from a generated client, or from a script's unset variable
@@ -109,7 +112,9 @@ def unexport_volume(
                 hint=f"name one of {', '.join(names)}, or omit the parameter to remove the export",
             )
         gateway = names[0] if names else None
-    return user.cluster.exports.delete(name, gateway=gateway, if_id=if_id, if_revision=if_revision)
+    return user.cluster.exports.delete(
+        name, gateway=gateway, if_id=if_id, if_revision=if_revision, force=force
+    )
 
 
 @route(router, "GET /gateway-portals")

@@ -13,10 +13,12 @@ from support.stack import Stack
 from support.up import Up
 
 from gateway.core import Client
-from gateway.errors import UnavailableError
+from gateway.errors import BusyError, UnavailableError
 from gateway.images import block_size
 
 pytestmark = pytest.mark.skipif(missing() is not None, reason=str(missing()))
+
+BUSY = BusyError.exit_code
 
 
 def seen(iscsi: Iscsi, volume: str, *words: str) -> int:
@@ -33,11 +35,25 @@ def test_imported_disk_and_its_copies_get_its_size(
     for name in ("clone", "chosen"):
         stack.copygate("clone", "b@s", name)
     assert [seen(iscsi, name) for name in ("b@s", "clone")] == [4096, 4096]
-    assert seen(iscsi, "chosen", "--512e") == 512
+    for name in ("chosen", "clone"):
+        assert "--force" in iscsi.command("export", name, "--512e", status=BUSY).stderr
+    assert seen(iscsi, "chosen", "--512e", "--force") == 512
     assert seen(iscsi, "chosen") == 512
     iscsi.command("unexport", "chosen")
     assert seen(iscsi, "chosen") == 512
     assert "4096" in iscsi.command("export", "b", "--portal", free_address()).stdout
+
+
+def test_partitions_that_show_no_size_keep_the_recorded_one(stack: Stack) -> None:
+    table = bytes(450) + b"\x83" + bytes(3) + (2048).to_bytes(4, "little") + bytes(52) + b"\x55\xaa"
+    stack.create_volume("b", "16M")
+    with stack.new_session() as session, Client(stack.mds_address) as client:
+        exports = copygate.Exports(session)
+        with client.open_volume("b") as writer:
+            writer.pwrite(table, 0)
+        exports.create("b", block_size=4096)
+        with pytest.raises(BusyError, match="partitioned"):
+            exports.create("b", block_size=512)
 
 
 def test_writer_keeps_the_volume(stack: Stack, tmp_path: Path) -> None:
@@ -66,7 +82,7 @@ def test_unreadable_volume_needs_an_explicit_size(
         assert "--4kn" in raised.value.hint
         assert not exports.list().exports
         exports.create("empty")
-        exports.create("b", block_size=4096)
+        exports.create("b", block_size=4096, force=True)
     stack.chunkserver.start()
 
 

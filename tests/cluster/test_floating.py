@@ -92,7 +92,7 @@ def site(shared_site, caplog):
         wait()
     for target, export in site.exports().items():
         for lun in export["luns"] if target != ANCHOR else ():
-            site.copygate("iscsi", "unexport", lun["volume"])
+            site.copygate("iscsi", "unexport", lun["volume"], "--force")
     site.healthy()
 
 

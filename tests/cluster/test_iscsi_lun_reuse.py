@@ -59,14 +59,14 @@ def test_explicit_lun_is_refused_to_old_sessions_until_they_identify_it(
     iscsi.command("take", "b")
     with RawSession(first, TARGET, lun=2) as host, RawSession(second, TARGET, lun=2) as standby:
         assert write(host) == "written"
-        iscsi.command("unexport", "b")
+        iscsi.command("unexport", "b", "--force")
         other.export_as_is("a")
         iscsi.export_as_is("b", "--iqn", TARGET)
         other.export_as_is("b")
         iscsi.command("take", "b")
         assert write(host) == "written"  # the same volume has returned
 
-        iscsi.command("unexport", "b")
+        iscsi.command("unexport", "b", "--force")
         other.export_as_is("a")
         iscsi.stack.copygate("volume", "delete", "b")
         iscsi.stack.create_volume("b", "1G")

@@ -24,6 +24,7 @@ from gateway.api import export_confirmation
 from gateway.api.exports import Exports
 from gateway.api.snapshots import Snapshots
 from gateway.base.session import Session
+from gateway.errors import BusyError
 from gateway.iscsi.activation import CHECK_S
 
 pytestmark = pytest.mark.skipif(missing() is not None, reason=str(missing()))
@@ -88,6 +89,31 @@ def test_lun_exists_throughout_a_takeover(pair):
                     assert session.run(scsi.test_unit_ready()).code != NOT_SUPPORTED
                 taking.result()
                 assert write(session).status == scsi.GOOD
+
+
+def test_host_keeps_its_disk_unless_forced(stack, pair):
+    """The commands know the sessions only from the MDS, and run at once after each login."""
+
+    def refuses(*words, **settings):
+        with pytest.raises(BusyError) as raised:
+            (exports.delete if "gateway" in settings else exports.create)(*words, **settings)
+        return raised.value.context["by"] == "iqn.2026-11.test:raw"
+
+    (first, portal), (_, other) = pair
+    with stack.new_session() as session, RawSession(portal, IQN) as host:
+        exports = Exports(session, stack.folder)
+        assert refuses("a", gateway=None)
+        assert refuses("a", gateway="g1")
+        assert refuses("a", lun=7)
+        assert refuses("a", block_size=4096)
+        assert not exports.create("a", lun=1, block_size=512).unconfirmed
+        assert "--force" in first.command("unexport", "a", status=BusyError.exit_code).stderr
+        assert write(host).status == scsi.GOOD
+        with RawSession(other, IQN):
+            assert exports.delete("a", gateway="g2").changed
+        assert refuses("a", gateway="g1")
+        first.command("unexport", "a", "--force")
+    assert first.tgtds() == []
 
 
 def test_last_gateway_becomes_active(pair):
@@ -263,7 +289,7 @@ def test_unexport_drops_waiting_writes_and_spares_the_other_lun(stack, iscsi):
         assert write(session).status == scsi.GOOD
         tasks = [session.submit(scsi.write16(8 * n, 8), DATA) for n in range(1, 120)]
         session.pump(0.2)
-        assert stack.copygate_json("iscsi", "unexport", "b")["unconfirmed"] == []
+        assert stack.copygate_json("iscsi", "unexport", "b", "--force")["unconfirmed"] == []
         assert write(session).code == NOT_SUPPORTED
         assert session.wait(tasks)
         assert tasks[-1].answer.status != scsi.GOOD
@@ -332,7 +358,7 @@ def test_repeated_unexport_waits_for_the_gateways_again(stack, pair, monkeypatch
         with hanging(second.daemon), monkeypatch.context() as patch:
             patch.setattr(export_confirmation, "PATIENCE_S", 0)
             for changed in (True, False):
-                result = exports.delete("a")
+                result = exports.delete("a", force=True)
                 assert result.changed == changed
                 assert export_confirmation.Unconfirmed("g2", running=True) in result.unconfirmed
         assert exports.delete("a").unconfirmed == ()

@@ -348,7 +348,7 @@ def dissolve(one, two, three, four):
     assert "machine remove node4" in four.refusal(RESET)
     assert "holds data" in three.refusal(RESET)
     for name in ("vol1", "guest"):
-        one.copygate(f"iscsi unexport {name}")
+        one.copygate(f"iscsi unexport {name} --force")
     one.copygate("fs delete shared --yes")
     for name in ("vol1", "guest", "later", "last"):
         delete = f"copygate volume delete {name} --permanent"

@@ -57,7 +57,7 @@ def test_linux_discovers_with_chap_uses_digests_and_spares_a_reused_lun(stack, t
         gateway.export_as_is("old", "--iqn", target)
 
         def reuse() -> None:
-            gateway.command("unexport", "old")
+            gateway.command("unexport", "old", "--force")
             gateway.export_as_is("new", "--iqn", target, "--lun", "2")
 
         script = iscsi_guest.prelude(target) + GUEST.format(port=port, user=USER, secret=SECRET)

@@ -293,6 +293,7 @@ class Exports:
         self._caller_of = caller_of
         self._changed = asyncio.Event()
         self._closed = False
+        self._refreshes = 0
         self._gateways: dict[str, tuple[float, ex.GatewayReport]] = {}
         """When each was heard last, and what it said."""
 
@@ -309,6 +310,10 @@ class Exports:
         deadline = loop.time() + min(request.wait_ms, WAIT_MAX_MS) / 1000
         if request.HasField("report"):
             self._hear(request.report, loop.time())
+        if request.refresh:
+            self._refreshes += 1
+            self.changed({})
+        refreshes = self._refreshes
         while True:
             changed = self._changed
             response: ex.ListExportsResponse = await self._run(partial(listing, caller=caller))
@@ -319,7 +324,7 @@ class Exports:
                 self._tell_gateways(response, loop.time(), logins=bool(request.logins_of))
                 return response
             left_s = deadline - loop.time()
-            if self._closed or left_s <= 0:
+            if self._closed or left_s <= 0 or refreshes != self._refreshes:
                 response.ClearField("exports")
                 return response
             try:

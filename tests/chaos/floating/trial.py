@@ -75,7 +75,7 @@ async def lose_holder(site: Site, volume: str, fault: str, *, leads: bool) -> di
         await asyncio.gather(hosts.progress(), sweep.progress())
         await eventually(lambda: asyncio.to_thread(_is_degraded, site), "an MDS", interval=1)
         await boot(site, holder)
-    site.copygate("iscsi", "unexport", volume)
+    site.copygate("iscsi", "unexport", volume, "--force")
     return {"Windows": max(hosts.workload.longest_s, sweep.longest_s), "QEMU": hosts.qemu.longest_s}
 
 
@@ -103,5 +103,5 @@ async def lose_active_path(site: Site, volume: str, fault: str) -> float:
         assert node.multipath.completed[portals[active]] > before, "another path is active"
         await _fail(site, active, fault)
     await boot(site, active)
-    site.copygate("iscsi", "unexport", volume)
+    site.copygate("iscsi", "unexport", volume, "--force")
     return sweep.longest_s
