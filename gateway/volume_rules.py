@@ -5,6 +5,7 @@ gateway/mds/volumes/states.py applies the table in each operation's transaction.
 with a metadata server that has no table. See docs/internals/decisions/0073-volume-rules.md.
 """
 
+import re
 from collections.abc import Iterator, Mapping
 from enum import Enum
 
@@ -15,6 +16,8 @@ INCONSISTENT = "cannot take a consistent snapshot"
 """Begins the refusal of a snapshot whose writers could not be paused in time."""
 AWAITS_DELETION = "still being deleted"
 """In a refusal that ends by itself, when a deletion in the background is complete."""
+_FILE_SYSTEM_DATA = re.compile(r"/filesystems/[\w.-]+/data-\w{8}(-stage-\w{8})?")
+_FILE_SYSTEM_BYTES = 1 << 50
 
 
 class State(Enum):
@@ -32,6 +35,7 @@ class State(Enum):
     PROTECTED = "protected"
     CLONED = "cloned"
     MOVING = "moving"
+    FILE_SYSTEM_DATA = "file system's data"
 
 
 class Operation(Enum):
@@ -40,6 +44,7 @@ class Operation(Enum):
     OPEN = "Open: NBD, attach, iSCSI, CSI, export to a file"
     OPEN_NO_LINKS = "Open, by a client that does not support links"
     INSPECT = "Open to measure or flatten"
+    TAKE_OVER = "Become its only writer"
     LOCATE = "Locate, allocate or free chunks"
     REWRITE = "Rewrite in place"
     FORCE_REWRITE = "The same with `--take-over`; resume or accept a rewrite"
@@ -77,42 +82,45 @@ WAIT, KEPT, USED = ns.kFileUnderSnapShot, ns.kSnapshotFileProtected, ns.kDeleteF
 Op = Operation
 
 # fmt: off
+# ruff: disable[E501]
 TABLE: Mapping[Operation, tuple[Status, ...]] = {
-    #                     link- unfi- move  held  rewr- rest- rep-  expo- snap. pro-  clo-  mov-
-    #                     ed    nish. copy        iting oring lica  rted  exp.  tect. ned   ing
-    Op.OPEN:             (YES,  BUSY, BUSY, BUSY, BUSY, YES,  YES,  YES,  YES,  YES,  YES,  YES),
-    Op.OPEN_NO_LINKS:    (OLD,  BUSY, BUSY, BUSY, BUSY, YES,  YES,  YES,  YES,  YES,  YES,  YES),
-    Op.INSPECT:          (YES,  BUSY, BUSY, YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
-    Op.LOCATE:           (NO,   YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
-    Op.REWRITE:          (YES,  BUSY, BUSY, BUSY, YES,  YES,  YES,  BUSY, YES,  YES,  YES,  YES),
-    Op.FORCE_REWRITE:    (YES,  BUSY, BUSY, BUSY, YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
-    Op.ROLLBACK:         (NO,   BUSY, BUSY, BUSY, YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
-    Op.RESIZE:           (NO,   BUSY, NO,   YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
-    Op.RENAME:           (YES,  BUSY, NO,   YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
-    Op.REPLACE:          (NO,   YES,  YES,  BUSY, YES,  YES,  YES,  BUSY, BUSY, YES,  USED, BUSY),
-    Op.CHANGE_OWNER:     (YES,  BUSY, NO,   YES,  YES,  YES,  YES,  BUSY, BUSY, YES,  YES,  YES),
-    Op.SET_BLOCK_SIZE:   (YES,  YES,  YES,  YES,  YES,  YES,  YES,  BUSY, YES,  YES,  YES,  YES),
-    Op.CONFIGURE:        (YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
-    Op.DELETE:           (YES,  YES,  YES,  YES,  YES,  YES,  YES,  BUSY, BUSY, YES,  USED, BUSY),
-    Op.UNDELETE:         (YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
-    Op.PURGE:            (YES,  YES,  YES,  BUSY, YES,  YES,  YES,  BUSY, BUSY, KEPT, USED, BUSY),
-    Op.SNAPSHOT:         (NO,   BUSY, NO,   BUSY, BUSY, WAIT, YES,  YES,  YES,  YES,  YES,  YES),
-    Op.SCHEDULE:         (NO,   BUSY, NO,   YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
-    Op.PROTECT:          (NO,   YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
-    Op.DELETE_SNAPSHOT:  (NO,   YES,  YES,  YES,  YES,  YES,  YES,  BUSY, YES,  KEPT, USED, YES),
-    Op.CLONE:            (NO,   BUSY, NO,   BUSY, BUSY, YES,  YES,  YES,  YES,  YES,  YES,  YES),
-    Op.FLATTEN:          (NO,   BUSY, NO,   BUSY, YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
-    Op.EXPORT:           (YES,  BUSY, NO,   BUSY, BUSY, YES,  BUSY, YES,  YES,  YES,  YES,  YES),
-    Op.BACKUP:           (NO,   BUSY, BUSY, BUSY, BUSY, YES,  YES,  YES,  YES,  YES,  YES,  YES),
-    Op.REPLICATE:        (NO,   BUSY, BUSY, BUSY, BUSY, YES,  YES,  YES,  YES,  YES,  YES,  YES),
-    Op.RECEIVE:          (NO,   YES,  YES,  BUSY, YES,  YES,  YES,  BUSY, YES,  YES,  YES,  YES),
-    Op.MOVE:             (NO,   BUSY, NO,   BUSY, BUSY, BUSY, YES,  YES,  YES,  YES,  USED, YES),
-    Op.CONTINUE_MOVE:    (YES,  YES,  YES,  BUSY, BUSY, YES,  YES,  YES,  YES,  YES,  YES,  YES),
-    Op.FINISH_MOVE:      (YES,  YES,  YES,  BUSY, BUSY, BUSY, YES,  BUSY, BUSY, YES,  USED, YES),
-    Op.CANCEL_MOVE:      (YES,  BUSY, NO,   BUSY, YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
-    Op.CSI:              (NO,   YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
-    Op.FILE_SYSTEM:      (NO,   YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
+    #                     link- unfi- move  held  rewr- rest- rep-  expo- snap. pro-  clo-  mov-  fs
+    #                     ed    nish. copy        iting oring lica  rted  exp.  tect. ned   ing   data
+    Op.OPEN:             (YES,  BUSY, BUSY, BUSY, BUSY, YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
+    Op.OPEN_NO_LINKS:    (OLD,  BUSY, BUSY, BUSY, BUSY, YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
+    Op.INSPECT:          (YES,  BUSY, BUSY, YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
+    Op.TAKE_OVER:        (YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  BUSY),
+    Op.LOCATE:           (NO,   YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
+    Op.REWRITE:          (YES,  BUSY, BUSY, BUSY, YES,  YES,  YES,  BUSY, YES,  YES,  YES,  YES,  BUSY),
+    Op.FORCE_REWRITE:    (YES,  BUSY, BUSY, BUSY, YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
+    Op.ROLLBACK:         (NO,   BUSY, BUSY, BUSY, YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
+    Op.RESIZE:           (NO,   BUSY, NO,   YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
+    Op.RENAME:           (YES,  BUSY, NO,   YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  BUSY),
+    Op.REPLACE:          (NO,   YES,  YES,  BUSY, YES,  YES,  YES,  BUSY, BUSY, YES,  USED, BUSY, BUSY),
+    Op.CHANGE_OWNER:     (YES,  BUSY, NO,   YES,  YES,  YES,  YES,  BUSY, BUSY, YES,  YES,  YES,  YES),
+    Op.SET_BLOCK_SIZE:   (YES,  YES,  YES,  YES,  YES,  YES,  YES,  BUSY, YES,  YES,  YES,  YES,  YES),
+    Op.CONFIGURE:        (YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
+    Op.DELETE:           (YES,  YES,  YES,  YES,  YES,  YES,  YES,  BUSY, BUSY, YES,  USED, BUSY, BUSY),
+    Op.UNDELETE:         (YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
+    Op.PURGE:            (YES,  YES,  YES,  BUSY, YES,  YES,  YES,  BUSY, BUSY, KEPT, USED, BUSY, YES),
+    Op.SNAPSHOT:         (NO,   BUSY, NO,   BUSY, BUSY, WAIT, YES,  YES,  YES,  YES,  YES,  YES,  YES),
+    Op.SCHEDULE:         (NO,   BUSY, NO,   YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
+    Op.PROTECT:          (NO,   YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
+    Op.DELETE_SNAPSHOT:  (NO,   YES,  YES,  YES,  YES,  YES,  YES,  BUSY, YES,  KEPT, USED, YES,  YES),
+    Op.CLONE:            (NO,   BUSY, NO,   BUSY, BUSY, YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
+    Op.FLATTEN:          (NO,   BUSY, NO,   BUSY, YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
+    Op.EXPORT:           (YES,  BUSY, NO,   BUSY, BUSY, YES,  BUSY, YES,  YES,  YES,  YES,  YES,  BUSY),
+    Op.BACKUP:           (NO,   BUSY, BUSY, BUSY, BUSY, YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
+    Op.REPLICATE:        (NO,   BUSY, BUSY, BUSY, BUSY, YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
+    Op.RECEIVE:          (NO,   YES,  YES,  BUSY, YES,  YES,  YES,  BUSY, YES,  YES,  YES,  YES,  BUSY),
+    Op.MOVE:             (NO,   BUSY, NO,   BUSY, BUSY, BUSY, YES,  YES,  YES,  YES,  USED, YES,  YES),
+    Op.CONTINUE_MOVE:    (YES,  YES,  YES,  BUSY, BUSY, YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
+    Op.FINISH_MOVE:      (YES,  YES,  YES,  BUSY, BUSY, BUSY, YES,  BUSY, BUSY, YES,  USED, YES,  YES),
+    Op.CANCEL_MOVE:      (YES,  BUSY, NO,   BUSY, YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
+    Op.CSI:              (NO,   YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
+    Op.FILE_SYSTEM:      (NO,   YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES,  YES),
 }
+# ruff: enable[E501]
 # fmt: on
 
 _NO_SNAPSHOTS = "have snapshots here; use `rbd snap` or `rbd clone`, and link the result"
@@ -156,7 +164,24 @@ def recorded_reason(state: State, path: str, info: ns.FileInfo, operation: Opera
     if state is State.HELD and info.held:
         volume = path.rpartition("@")[0] if info.fileType == ns.INODE_SNAPSHOT_PAGEFILE else path
         return f"{volume} is held after a metadata recovery; {held.remedy(volume, info.held)}"
+    if state is State.FILE_SYSTEM_DATA:
+        return explain_file_system_data(path, info.length)
     return unfinished.explain_rewrite(path, info) if state is State.REWRITING else ""
+
+
+def is_file_system_data(path: str, size: int) -> bool:
+    """Whether a shared file system has made the volume. It may have lost its metadata since."""
+    return size >= _FILE_SYSTEM_BYTES and bool(_FILE_SYSTEM_DATA.fullmatch(path))
+
+
+def explain_file_system_data(path: str, size: int) -> str:
+    """Returns "" for any other volume."""
+    if not is_file_system_data(path, size):
+        return ""
+    return (
+        f"{path} holds the files of the file system {path.split('/')[2]}; use `copygate fs`, or if "
+        "that file system is lost, `copygate volume delete` or `rename` with --force"
+    )
 
 
 def explain_export(path: str, iqn: str, operation: Operation) -> str:

@@ -23,6 +23,7 @@ from gateway.errors import (
     UnavailableError,
 )
 from gateway.units import format_size, parse_period
+from gateway.volume_rules import is_file_system_data
 lazy from gateway.backup.operations.metrics import MetricsFile
 lazy from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
 lazy from gateway.base.session import Session
@@ -244,6 +245,7 @@ class _Run:
             self._monitor.notify(
                 f"{hidden} volumes of other owners are not backed up: run as owner root"
             )
+        # It is useless without the file system's metadata, and a snapshot would hold its space.
         for path in [path for path in paths if is_file_system_data(path, found[path].size)]:
             paths.remove(path)
             name = path.split("/")[2]
@@ -320,8 +322,3 @@ class _Run:
         if not any(failure.step == "metrics" for failure in self._failures):
             with self._step("metrics"):
                 self._metrics.write()
-
-
-def is_file_system_data(path: str, size: int) -> bool:
-    """It is useless without the file system's metadata, and a snapshot would hold its space."""
-    return size == 1 << 50 and fnmatchcase(path, "/filesystems/*/data-*")

@@ -357,6 +357,7 @@ class Volumes:
         """Renames a volume. Raises BusyError if a client has it open.
 
         An unfinished volume requires `force`, and becomes an ordinary one with its present data.
+        So does a file system's data volume, whose files are then inaccessible.
         """
         session, own_id = self._session, None
         if force and (found := namespace.get(session, old)).unfinished:
@@ -364,7 +365,7 @@ class Volumes:
                 context = {"volume": volume_path(old), "by": ", ".join(clients)}
                 raise BusyError("the volume is in use", context=context)
             own_id = found.id
-        namespace.rename(session, old, new, own_id=own_id)
+        namespace.rename(session, old, new, own_id=own_id, force=force)
 
     @cancellation.operation
     def move(
@@ -406,13 +407,14 @@ class Volumes:
         with_snapshots: bool = False,
         volume_id: int | None = None,
         if_id: int | None = None,
+        force: bool = False,
     ) -> None:
         """Moves a volume to the recycle bin, or removes an empty directory.
 
         `permanent` bypasses the recycle bin; with `volume_id`, it deletes a volume that is already
         there. Raises BusyError if the volume is in use, or has snapshots and `with_snapshots` is
         not set. A protected snapshot prevents permanent deletion. The Ceph image of a linked volume
-        is never deleted.
+        is never deleted. A file system's data volume requires `force`.
 
         With `if_id`, raises NotFoundError if the name has passed to a volume with another ID.
         """
@@ -428,14 +430,18 @@ class Volumes:
             namespace.check_id(found, path, if_id)
             links.delete(self._session, path, found, permanent=permanent)
         elif not permanent:
-            self._session.call(delete_request(path, if_id=if_id, with_snapshots=with_snapshots))
+            self._session.call(
+                delete_request(path, if_id=if_id, with_snapshots=with_snapshots, force=force)
+            )
         elif path.startswith(f"/{RECYCLE_BIN}/"):
             self._session.call(purge_request(path, if_id=volume_id or if_id))
         elif volume_id:
             namespace.purge(self._session, path, volume_id)
         else:
             try:
-                namespace.destroy(self._session, path, with_snapshots=with_snapshots, if_id=if_id)
+                namespace.destroy(
+                    self._session, path, with_snapshots=with_snapshots, if_id=if_id, force=force
+                )
             except NotFoundError as error:
                 # Without the ID, a repeated command would destroy an older volume of this name.
                 raise self._ask_for_id(path) or error from None

@@ -255,7 +255,8 @@ def resize(app: App, name: str, size: str, force: bool) -> None:
 @click.argument("new")
 @click.option(
     "--force", is_flag=True,
-    help="Also rename an unfinished volume. It becomes an ordinary volume with its present data.",
+    help="Also rename an unfinished volume, or a file system's data volume. It becomes an ordinary "
+    "volume with its present data.",
 )  # fmt: skip
 @pass_app
 def rename(app: App, old: str, new: str, force: bool) -> None:
@@ -283,6 +284,10 @@ def rename(app: App, old: str, new: str, force: bool) -> None:
     "--if-id", type=click.IntRange(1), metavar="ID",
     help="Fail if the name has passed to a volume with another ID.",
 )  # fmt: skip
+@click.option(
+    "--force", is_flag=True,
+    help="Also delete a file system's data volume. The file system loses all its files.",
+)  # fmt: skip
 @pass_app
 def delete(
     app: App,
@@ -292,6 +297,7 @@ def delete(
     with_snapshots: bool,
     volume_id: int | None,
     if_id: int | None,
+    force: bool,
 ) -> None:
     """Delete a volume or an empty directory.
 
@@ -311,7 +317,7 @@ def delete(
     deletions.after_clones(
         lambda: Volumes(app).delete(
             path, permanent=permanent, volume_id=volume_id, with_snapshots=with_snapshots,
-            if_id=if_id,
+            if_id=if_id, force=force,
         ),
         app.note,
     )  # fmt: skip

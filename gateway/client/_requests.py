@@ -22,10 +22,12 @@ def list_request(
 
 
 def delete_request(
-    path: str, *, if_id: int | None = None, with_snapshots: bool | None = None
+    path: str, *, if_id: int | None = None, with_snapshots: bool | None = None, force: bool = False
 ) -> ns.DeleteFileRequest:
     """Moves a volume to the recycle bin, or removes an empty directory."""
-    return ns.DeleteFileRequest(fileName=path, fileId=if_id, withSnapshots=with_snapshots)
+    return ns.DeleteFileRequest(
+        fileName=path, fileId=if_id, withSnapshots=with_snapshots, sparesFileSystem=not force
+    )
 
 
 def purge_request(path: str, *, if_id: int | None = None) -> ns.DeleteFileRequest:

@@ -278,12 +278,16 @@ class MdsClient:
         request = ns.ExtendFileRequest(fileName=path, newSize=size, fileId=own_id)
         await self.call(request)
 
-    async def rename(self, old: str, new: str, *, own_id: int | None = None) -> None:
+    async def rename(
+        self, old: str, new: str, *, own_id: int | None = None, force: bool = False
+    ) -> None:
         """Gives a closed volume another path where nothing is.
 
         An unfinished volume requires its ID, and loses its mark.
         """
-        request = ns.RenameFileRequest(oldFileName=old, newFileName=new, oldFileID=own_id)
+        request = ns.RenameFileRequest(
+            oldFileName=old, newFileName=new, oldFileID=own_id, sparesFileSystem=not force
+        )
         if not await self._supports(Capability.SAFE_RENAME):
             request.newFileID = 2**64 - 1  # only a destination with this ID would be replaced
         try:

@@ -105,13 +105,20 @@ def clone(session: Session, snapshot: str, name: str, *, pool: str | None = None
     return session.run(lambda mds: mds.clone(snapshot, name, pool=pool))
 
 
-def rename(session: Session, old: str, new: str, *, own_id: int | None = None) -> None:
+def rename(
+    session: Session, old: str, new: str, *, own_id: int | None = None, force: bool = False
+) -> None:
     """Gives a volume a free name. An unfinished volume requires its ID, and loses its mark."""
-    session.run(lambda mds: mds.rename(old, new, own_id=own_id))
+    session.run(lambda mds: mds.rename(old, new, own_id=own_id, force=force))
 
 
 def destroy(
-    session: Session, name: str, *, with_snapshots: bool = False, if_id: int | None = None
+    session: Session,
+    name: str,
+    *,
+    with_snapshots: bool = False,
+    if_id: int | None = None,
+    force: bool = False,
 ) -> None:
     """Deletes a volume permanently, or an empty directory."""
     found = entry(session, name)
@@ -120,7 +127,7 @@ def destroy(
         session.capabilities.require(Capability.SYSTEM_DIRECTORIES, "delete permanently", hint)
         permission.check(session, name, Operation.PURGE)  # CurveBS would not refuse
     volume_id = if_id or found.id
-    request = delete_request(name, if_id=volume_id, with_snapshots=with_snapshots)
+    request = delete_request(name, if_id=volume_id, with_snapshots=with_snapshots, force=force)
     request.permanent = True
     if not session.call(request).permanent and not found.is_folder:  # CurveBS
         purge(session, volume_path(name), volume_id)

@@ -3,7 +3,7 @@
 
 from gateway.base.timeouts import STORE_TIMEOUT
 from gateway.errors import BusyError, InvalidArgumentError
-from gateway.volume_rules import Operation
+from gateway.volume_rules import Operation, explain_file_system_data
 from gateway.volumes import namespace, permission
 from gateway.volumes.names import volume_path
 lazy from gateway.base.session import Session
@@ -45,6 +45,8 @@ def open_for_writing(
     """Raises BusyError if another client has the volume open for writing, unless `take_over`."""
     found = namespace.get(session, path)
     refuse_read_only(found, path)
+    if not allow_mixed and (reason := explain_file_system_data(path, found.size)):
+        raise BusyError(reason)  # the core would report no reason
     if found.rewrite and not allow_mixed:  # or the next error would recommend a takeover
         permission.check(session, path, Operation.OPEN)
     # CurveBS does not refuse the opening.

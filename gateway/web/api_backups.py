@@ -8,12 +8,12 @@ from typing import Any, Literal
 
 from fastapi import APIRouter
 
-from gateway.api.backup_schedule import is_file_system_data
 from gateway.api.volumes import VolumeInfo
 from gateway.backup.operations.results import BackupInfo, CreatedBackup
 from gateway.errors import AccessError, InvalidArgumentError, NotFoundError
 from gateway.health.condition import Condition, is_late
 from gateway.library.connection import Connection
+from gateway.volume_rules import is_file_system_data
 from gateway.volumes import restore_state
 from gateway.volumes.names import volume_path
 from gateway.web.backup_target import BackupTarget, backup_jobs

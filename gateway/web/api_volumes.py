@@ -142,10 +142,11 @@ def resize_volume(user: User, name: str, body: NewSize, if_id: SeenId = None) ->
 
 @route(router, "DELETE /volumes/{name:path}")
 def delete_volume(
-    user: User, name: str, with_snapshots: bool = False, if_id: SeenId = None
+    user: User, name: str, with_snapshots: bool = False, if_id: SeenId = None, force: bool = False
 ) -> Deleted:
-    """Moves a volume to the recycle bin. With `if_id`, only if it has that ID."""
-    user.cluster.volumes.delete(name, with_snapshots=with_snapshots, if_id=if_id)
+    """Moves a volume to the recycle bin. With `if_id`, only if it has that ID. A file system's
+    data volume needs `force`."""
+    user.cluster.volumes.delete(name, with_snapshots=with_snapshots, if_id=if_id, force=force)
     return Deleted(volume_path(name), permanent=False)
 
 

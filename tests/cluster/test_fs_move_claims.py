@@ -275,7 +275,7 @@ def test_volume_that_is_replaced_or_missing_is_a_fault_without_a_mount(cluster, 
     await_health(cluster.stack)
     cluster.b.stop()  # it opens the volume for each comparison
     wait_until(lambda: not cluster.session.run(lambda mds: mds.clients(path)), interval=0.1)
-    Volumes(cluster.session).rename(path, "/away")
+    Volumes(cluster.session).rename(path, "/away", force=True)
     assert not cluster.b.start()
     wait_until(lambda: f"{path} does not exist" in faults(), interval=0.1)
     with pytest.raises(NotFoundError):

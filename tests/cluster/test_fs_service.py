@@ -23,7 +23,7 @@ from support.waiting import LIMIT_S, wait_until
 
 from gateway.base import loop
 from gateway.base.session import Session
-from gateway.errors import AccessError, FencedError
+from gateway.errors import AccessError, BusyError, FencedError
 from gateway.fs.link import Link
 from gateway.fs.manage import open_link
 from gateway.fs.report import volume_of
@@ -221,18 +221,33 @@ def test_path_leads_to_the_new_file_if_the_old_one_is_purged_after_its_lookup(sh
     assert outcomes == dict.fromkeys(calls, True)
 
 
-def test_mount_opens_its_volume_again_after_losing_it(shares):
+def test_data_volume_is_guarded_and_its_mount_survives_a_forced_takeover(shares, tmp_path):
     shares.service().start()
     shares.fs("create", "shared")
     point = shares.mount("shared")
     (point / "before").write_text("before")
     with session_of(shares.stack) as cluster, open_link(cluster, "shared") as link:
         path = volume_of(link.describe().file_system)
+        shares.stack.copygate("snapshot", "create", f"{path}@s")
+        (image := tmp_path / "image").write_bytes(b"x" * 4096)
+        for words in (
+            ("volume", "rename", path, "other"),
+            ("import", image, path, "--overwrite"),
+            ("snapshot", "rollback", f"{path}@s"),
+            ("iscsi", "export", path),
+        ):
+            assert "file system shared" in shares.stack.copygate(*words, status=5).stderr
         with cluster.core() as client:
-            client.open_volume(path).close()
+            with pytest.raises(BusyError):
+                client.open_volume(path)
+            client.open_volume(path, allow_mixed=True).close()  # as --take-over does
     (point / "after").write_text("after")
     assert says(shares.mounts[point].log, "taken the volume over")
     shares.assert_clean("shared")
+    assert shares.mounts[point].stop() == 0
+    delete = ("volume", "delete", path, "--with-snapshots", "--permanent")
+    wait_until(lambda: "--force" in shares.stack.copygate(*delete, status=5).stderr, interval=0.2)
+    wait_until(lambda: not shares.stack.copygate(*delete, "--force", status=None).returncode)
 
 
 @pytest.mark.unforked

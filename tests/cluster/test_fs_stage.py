@@ -18,7 +18,6 @@ from support.secured import SecuredStack
 from support.stack import hanging
 from support.waiting import wait_until
 
-from gateway.api.backup_schedule import is_file_system_data
 from gateway.api.volumes import Volumes
 from gateway.base.progress import Monitor
 from gateway.errors import BusyError, CopygateError, InvalidArgumentError, StorageError
@@ -27,6 +26,7 @@ from gateway.fs.data.slices import Slices
 from gateway.fs.manage import Place, open_link
 from gateway.fs.report import stage_of
 from gateway.library.filesystems import FileSystems
+from gateway.volume_rules import is_file_system_data
 
 pytestmark = needs_fuse
 MIB = 1 << 20

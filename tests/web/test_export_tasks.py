@@ -161,11 +161,13 @@ def test_access_luns_and_gateways_are_changed(page, cluster, start_gateway, way)
     with second.log_in(new) as session:
         assert _size(session) == 3 << 29
     review(page, "two-gateways")
-    with contextlib.closing(second.log_in(new)), change("remove-gateway") as box:
+    host = second.log_in(new)
+    with change("remove-gateway") as box:
         box.locator("[data-confirm]").fill("gate2")
         box.locator("[type=submit]").click()
         expect(box.get_by_role("alert")).to_contain_text("only path")
         box.get_by_label("Force").check()
+    host.drop()
     with pytest.raises(IscsiError):
         second.log_in(new)
     first.log_in(new).logout()

@@ -61,7 +61,7 @@ def destroy(cluster: Session, system: pb.FileSystem) -> None:
 
 def _destroy(cluster: Session, path: str) -> None:
     with contextlib.suppress(NotFoundError):
-        Volumes(cluster).delete(path, with_snapshots=True)
+        Volumes(cluster).delete(path, with_snapshots=True, force=True)
     for found in Volumes(cluster).list_deleted():
         if found.original_path == path and not found.purging:
             Volumes(cluster).delete(path, permanent=True, volume_id=found.id)

@@ -75,6 +75,7 @@ def _delete_file(
         force=request.forceDelete,
         with_snapshots=request.withSnapshots,
         permanent=request.permanent,
+        ignore=() if request.sparesFileSystem else states.FORCED,
     )
     return ns.DeleteFileResponse(statusCode=ns.kOK, permanent=request.permanent or None)
 
@@ -137,7 +138,11 @@ def _rename_file(
     txn: Transaction, call: Call, request: ns.RenameFileRequest
 ) -> ns.RenameFileResponse:
     change = files.Rename(
-        request.oldFileName, request.newFileName, request.oldFileID, request.newFileID
+        request.oldFileName,
+        request.newFileName,
+        request.oldFileID,
+        request.newFileID,
+        ignore=() if request.sparesFileSystem else states.FORCED,
     )
     files.rename(txn, call.caller(request), change, call.clock)
     scope.void_tickets(txn, request.oldFileName, request.newFileName)

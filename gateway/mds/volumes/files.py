@@ -26,7 +26,7 @@ from gateway.mds.volumes.rules import Caller
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
 from gateway.rpc.curvebs import RECYCLE_BIN
-from gateway.volume_rules import Operation
+from gateway.volume_rules import Operation, State
 
 SIZES_STEP = 250
 """Entries of folders that are counted in one transaction."""
@@ -196,6 +196,7 @@ class Rename:
     new: str
     old_id: int = 0
     new_id: int = 0
+    ignore: tuple[State, ...] = ()
 
 
 def rename(txn: Transaction, caller: Caller, request: Rename, clock: leases.Clock) -> None:
@@ -215,7 +216,7 @@ def rename(txn: Transaction, caller: Caller, request: Rename, clock: leases.Cloc
         raise RefusalError(ns.kFileExists, f"{source.path} already has that name")
     check_destination(target)
     is_own = unfinished.is_owned(source.info, request.old_id)
-    states.check(txn, source, Operation.RENAME, states.OWN if is_own else ())
+    states.check(txn, source, Operation.RENAME, request.ignore + (states.OWN if is_own else ()))
     if is_own:
         leases.end_all(txn, source.info.id)  # a reader must not make the operation fail
     else:

@@ -281,7 +281,7 @@ def cancel(txn: Transaction, call: Call, request: mv.MoveRequest) -> None:
 
 
 def _destroy(txn: Transaction, found: tree.Found, clock: leases.Clock) -> None:
-    recycle.delete(txn, found, clock)
+    recycle.delete(txn, found, clock, states.FORCED)
     recycle.begin_purge(txn, found.info)
 
 

@@ -32,6 +32,8 @@ def check_takeover(
     operation = Operation.OPEN if request.sessionID else Operation.OPEN_NO_LINKS
     forced = Operation.FORCE_REWRITE
     states.check(txn, found, forced if request.allowsMixed else operation, states.OWN)
+    if not request.allowsMixed:
+        states.check(txn, found, Operation.TAKE_OVER)
     if found.info.link.generation:
         session = leases.find(txn, found, request.sessionID)
         if has_former_image(found.info, session):

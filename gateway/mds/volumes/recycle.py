@@ -2,6 +2,7 @@
 """Deleting, recovering and purging volumes."""
 
 import contextlib
+from collections.abc import Collection
 
 from gateway.mds.store import Space, Transaction, add_u64, get_record, get_u64, parse, u64
 from gateway.mds.store.refusal import RefusalError
@@ -24,7 +25,7 @@ from gateway.mds.volumes import (
 from gateway.mds.volumes.rules import Caller
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.rpc.curvebs import RECYCLE_BIN
-from gateway.volume_rules import Operation
+from gateway.volume_rules import Operation, State
 
 PURGE_STEP_SEGMENTS = 40
 """Segments that one transaction of a purge gives up, each of which changes two keys."""
@@ -47,6 +48,7 @@ def delete_path(
     force: bool = False,
     with_snapshots: bool = False,
     permanent: bool = False,
+    ignore: Collection[State] = (),
 ) -> bool:
     """Deletes an empty folder, moves a volume to the recycle bin, or (``force``, only there) begins
     to purge it. Returns whether a purge is due. Refuses (kFileUnderSnapShot) to move one that has
@@ -74,7 +76,7 @@ def delete_path(
             )
         if permanent:
             states.check(txn, found, Operation.PURGE)
-        delete(txn, found, clock)
+        delete(txn, found, clock, ignore)
         if permanent:
             begin_purge(txn, found.info)
         return permanent
@@ -138,11 +140,13 @@ def purge_again(txn: Transaction, path: str, info: ns.FileInfo, now_us: int) -> 
     begin_purge(txn, info)
 
 
-def delete(txn: Transaction, found: tree.Found, clock: leases.Clock) -> None:
+def delete(
+    txn: Transaction, found: tree.Found, clock: leases.Clock, ignore: Collection[State] = ()
+) -> None:
     """Moves a closed volume to the recycle bin; its path is remembered. A client whose lease ran
     out may still have it open, cut off from us: its epoch is over."""
     in_use.refuse_open(txn, found, clock)
-    states.check(txn, found, Operation.DELETE)
+    states.check(txn, found, Operation.DELETE, ignore)
     linked.refuse_unfenced(found)
     moving.release_copy(txn, found.info)
     found.info.ClearField("move")

@@ -12,6 +12,8 @@ from gateway.volume_rules import Operation, State
 
 OWN = (State.UNFINISHED, State.MOVE_COPY)
 """These states do not hold back the operation that creates the volume."""
+FORCED = (State.FILE_SYSTEM_DATA,)
+"""These do not hold back a deletion or renaming without `sparesFileSystem`."""
 
 
 def check(

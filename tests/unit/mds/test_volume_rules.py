@@ -12,6 +12,7 @@ from support.tools import ROOT
 
 from gateway import volume_rules
 from gateway.errors import BusyError, CopygateError, InvalidArgumentError, NotFoundError
+from gateway.fs import layout
 from gateway.mds.volumes import recycle, states, tree
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto import export_pb2 as ex
@@ -24,6 +25,7 @@ from gateway.volume_rules import TABLE, YES, Operation, State
 Op = Operation
 GIB = 1 << 30
 SCHEDULE = {"everyS": 60, "keep": [{"count": 1, "periodS": 60}]}
+SPARES = {"sparesFileSystem": True}
 NAMES = (f"v{number}" for number in itertools.count())
 
 
@@ -62,6 +64,7 @@ GUARDED = [
     ("RefreshSession", Op.OPEN_NO_LINKS, on(ns.ReFreshSessionRequest, sessionID="")),
     ("IncreaseFileEpoch", Op.OPEN_NO_LINKS, on(ns.IncreaseFileEpochRequest)),
     ("IncreaseFileEpoch", Op.OPEN, on(ns.IncreaseFileEpochRequest, sessionID="a" * 32)),
+    ("IncreaseFileEpoch", Op.TAKE_OVER, on(ns.IncreaseFileEpochRequest, sessionID="a" * 32)),
     ("MarkRollback", Op.REWRITE, lambda p, v: mark(p, v.epoch)),
     ("MarkRollback", Op.FORCE_REWRITE, lambda p, v: mark(p, v.epoch, take_over=True)),
     (
@@ -73,7 +76,7 @@ GUARDED = [
     ("ExtendFile", Op.RESIZE, on(ns.ExtendFileRequest, newSize=2 * GIB)),
     (
         "RenameFile", Op.RENAME,
-        lambda p, _: ns.RenameFileRequest(oldFileName=p, newFileName=next(NAMES)),
+        lambda p, _: ns.RenameFileRequest(oldFileName=p, newFileName=next(NAMES), **SPARES),
     ),
     (
         "RenameFile", Op.REPLACE,
@@ -82,7 +85,7 @@ GUARDED = [
     ("ChangeOwner", Op.CHANGE_OWNER, on(ns.ChangeOwnerRequest, newOwner="bob", rootOwner="root")),
     ("SetBlockSize", Op.SET_BLOCK_SIZE, on(cl.SetBlockSizeRequest, block_size=4096)),
     ("SetVolumeLimits", Op.CONFIGURE, on(limits_pb2.SetVolumeLimitsRequest, change={})),
-    ("DeleteFile", Op.DELETE, on(ns.DeleteFileRequest, withSnapshots=True)),
+    ("DeleteFile", Op.DELETE, on(ns.DeleteFileRequest, withSnapshots=True, **SPARES)),
     ("DeleteFile", Op.PURGE, on(ns.DeleteFileRequest, withSnapshots=True, permanent=True)),
     ("CreateSnapShot", Op.SNAPSHOT, on(ns.CreateSnapShotRequest)),
     (
@@ -164,6 +167,10 @@ async def volume_in(client, state):
     if state is State.LINKED:
         link = {"fsid": "f" * 36, "poolId": 0, "imageId": path[2:], "user": "a", "name": "rbd/d"}
         await client.call(ns.CreateLinkRequest(fileName=path, link=link, length=GIB))
+    elif state is State.FILE_SYSTEM_DATA:
+        for directory in ("/filesystems", "/filesystems/a"):
+            await client.create_folder(directory)
+        await client.create_volume(path := "/filesystems/a/data-0123abcd", layout.ADDRESS_MAX)
     elif state is State.RESTORING:
         await client.restore_volume(path, GIB, "backup 1", "127.0.0.1", 9)
     else:
