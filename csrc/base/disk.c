@@ -26,8 +26,8 @@
 #include "base/quota.h"
 
 #define ZFS_MAGIC   0x2fc12fc1U // linux/magic.h lacks it
-#define FILE_MODE   0640
-#define FOLDER_MODE 0750
+#define FILE_MODE   0600
+#define FOLDER_MODE 0700
 
 struct real_disk {
     struct cg_disk base;

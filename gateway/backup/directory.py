@@ -13,7 +13,7 @@ from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
-from gateway import filestat
+from gateway import filestat, private_files
 from gateway.backup.names import is_id, is_ours
 from gateway.backup.store import Found, full_error, missing_error
 from gateway.errors import AccessError, InvalidArgumentError, NotFoundError, StorageError
@@ -34,6 +34,7 @@ class Directory:
         self._root = root
         self._url = url
         self._synced: set[Path] = set()
+        self._closed: set[str] = set()
         if _is_private_tmp(root):
             raise InvalidArgumentError(
                 "the backup target is in this unit's private /tmp or /var/tmp, which is deleted "
@@ -127,7 +128,8 @@ class Directory:
         descriptor = self._create(part)
         try:
             with os.fdopen(descriptor, "wb") as file:
-                self._give_to_owner(descriptor)
+                self._inherit(descriptor)
+                self._close_old(path)
                 file.write(data)
                 file.flush()
                 os.fsync(descriptor)
@@ -140,21 +142,29 @@ class Directory:
         flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
         for _ in range(_CREATE_ATTEMPTS):  # a concurrent delete removes empty directories
             with contextlib.suppress(FileNotFoundError):
-                return os.open(path, flags, 0o666)
+                return os.open(path, flags, private_files.FILE)
             self._synced.discard(path.parent)
             # The root is not created again: its file system may have been unmounted.
             with contextlib.suppress(FileNotFoundError):
                 for directory in reversed(path.relative_to(self._root).parents[:-1]):
-                    (self._root / directory).mkdir(exist_ok=True)
-                    self._give_to_owner(self._root / directory)
-        return os.open(path, flags, 0o666)
+                    with contextlib.suppress(FileExistsError):
+                        (self._root / directory).mkdir(private_files.DIRECTORY)
+                        with _opened(self._root / directory) as made:
+                            self._inherit(made)
+        return os.open(path, flags, private_files.FILE)
 
-    def _give_to_owner(self, created: int | Path) -> None:
+    def _inherit(self, created: int) -> None:
         """The target's owner must be able to read and prune what root has written."""
-        if os.geteuid() == 0 and (owner := self._root.stat()).st_uid != 0:
-            with contextlib.suppress(OSError):  # a share may fix the owner itself
-                is_open = isinstance(created, int)
-                os.chown(created, owner.st_uid, owner.st_gid, follow_symlinks=is_open)
+        target = self._root.stat()
+        private_files.inherit(created, target, owner=target.st_uid or -1)
+
+    def _close_old(self, path: Path) -> None:
+        """A new backup reuses the objects of earlier releases, which everybody could read."""
+        top, *below = path.relative_to(self._root).parts
+        if below and top not in self._closed:
+            with contextlib.suppress(OSError), _opened(self._root / top) as directory:
+                private_files.close_old(directory, self._root.stat())
+            self._closed.add(top)
 
     def _sync_parents(self, path: Path) -> None:
         for directory in path.parents:
@@ -209,6 +219,15 @@ def _unless_absent() -> Iterator[None]:
     except OSError as error:
         if error.errno not in _ABSENT:
             raise
+
+
+@contextlib.contextmanager
+def _opened(directory: Path) -> Iterator[int]:
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+    try:
+        yield descriptor
+    finally:
+        os.close(descriptor)
 
 
 def _rename_first(part: Path, path: Path) -> bool:

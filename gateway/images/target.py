@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import IO
 
-from gateway import filestat
+from gateway import filestat, private_files
 from gateway.base.progress import Monitor
 from gateway.errors import BusyError, ExistsError, NoSpaceError, NotFoundError
 from gateway.images import compression, formats, qemu
@@ -155,14 +155,13 @@ def _replacing(path: Path, *, overwrite: bool) -> Iterator[Path]:
         partial = Path(folder) / path.name
         yield partial
         _sync(partial)
+        model, owner = path.parent.stat(), -1
         with contextlib.suppress(FileNotFoundError):
             old = path.lstat()
             if not overwrite or not stat.S_ISREG(old.st_mode):
                 raise _exists(path)  # it appeared during the export
-            with contextlib.suppress(OSError):
-                os.chown(partial, old.st_uid, old.st_gid)
-            with contextlib.suppress(OSError):  # some file systems have no permissions
-                partial.chmod(old.st_mode & 0o777)
+            model, owner = model if old.st_mode & stat.S_IRWXO else old, old.st_uid
+        private_files.inherit(partial, model, owner=owner)
         partial.replace(path)
     with contextlib.suppress(OSError):  # the directory may be write-only
         _sync(path.parent)

@@ -2,8 +2,8 @@
 """A file system's objects as files in a directory, which may be on a share.
 
 All access is relative to a descriptor of DATA/UUID that was opened with the marker in it. So the
-share is busy, and nothing is written below an empty mount point. New entries take their owner,
-group and permissions from that directory, which is private unless an administrator shares it.
+share is busy, and nothing is written below an empty mount point. New entries take their owner
+from that directory, which is private unless an administrator shares it with a group.
 """
 
 import contextlib
@@ -19,7 +19,7 @@ import weakref
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
-from gateway import filestat
+from gateway import filestat, private_files
 from gateway.errors import (
     AccessError,
     CopygateError,
@@ -191,18 +191,20 @@ class Directory:
             )
 
     def _create(self, root: int, name: str, data: Bytes) -> bool:
-        model, parent = _make_private(root), name.rpartition("/")[0]
+        model, parent = os.fstat(root), name.rpartition("/")[0]
+        private_files.close_old(root, model)
         if parent:
             with contextlib.suppress(FileExistsError):
-                os.mkdir(parent, 0o700, dir_fd=root)
+                os.mkdir(parent, private_files.DIRECTORY, dir_fd=root)
                 self._synced.discard(parent)
                 with _closing(os.open(parent, _DIRECTORY | os.O_NOFOLLOW, dir_fd=root)) as made:
-                    _inherit(made, model, 0o2777)
+                    private_files.inherit(made, model, owner=model.st_uid)
         part = f"{name}#{secrets.randbits(48)}"
-        descriptor = os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=root)
+        flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
+        descriptor = os.open(part, flags, private_files.FILE, dir_fd=root)
         try:
             with os.fdopen(descriptor, "wb") as file:
-                _inherit(descriptor, model, 0o666)
+                private_files.inherit(descriptor, model, owner=model.st_uid)
                 file.write(data)
                 file.flush()
                 os.fsync(descriptor)
@@ -266,29 +268,6 @@ def _files(root: int, prefix: str) -> Iterator[tuple[str, int]]:
                     yield name, entry.stat().st_size
                 elif not prefix and entry.is_dir():
                     yield from _files(root, name)
-
-
-def _make_private(root: int) -> tuple[int, int, int]:
-    """Returns the mode, owner and group for new entries. Earlier releases left the mode to the
-    umask, so a directory that everybody can read stays open only to those who may write it."""
-    found = os.fstat(root)
-    mode = stat.S_IMODE(found.st_mode)
-    if mode & stat.S_IROTH and not mode & stat.S_IWOTH:
-        mode &= ~(stat.S_IRWXO if mode & stat.S_IWGRP else stat.S_IRWXO | stat.S_IRWXG)
-        with contextlib.suppress(OSError):
-            os.fchmod(root, mode)
-    return mode, found.st_uid, found.st_gid
-
-
-def _inherit(descriptor: int, model: tuple[int, int, int], bits: int) -> None:
-    """As far as the share and the user's rights allow."""
-    mode, owner, group = model
-    if mode & 0o077:
-        with contextlib.suppress(OSError):
-            os.fchmod(descriptor, mode & bits)
-    if (owner, group) != (os.geteuid(), os.getegid()):
-        with contextlib.suppress(OSError):
-            os.fchown(descriptor, owner if os.geteuid() == 0 else -1, group)
 
 
 def _name_new(root: int, part: str, name: str) -> bool:
