@@ -26,8 +26,14 @@ def _check_takeover(
     others = [
         other for other in others if not request.orExpired or leases.may_be_live(other, clock)
     ]
-    if any(0 < other.epoch == info.epoch and not other.closed for other in others):
+    if any(leases.holds_epoch(other, info) for other in others):
         raise RefusalError(ns.kFileOccupied, f"the writer of {full_path(txn, info)} has it open")
+    # The destination of a live migration opens the volume while its source still writes.
+    is_late = record is not None and record.found_writer != info.epoch
+    if request.orClosed and not request.orExpired and is_late:
+        raise RefusalError(
+            ns.kEpochTooOld, f"another client has written to {full_path(txn, info)} and closed it"
+        )
     if _names_predecessor(request) and request.since != info.epoch:
         raise RefusalError(
             ns.kEpochTooOld, f"another client has written to {full_path(txn, info)} in the meantime"
