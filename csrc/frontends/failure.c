@@ -12,6 +12,8 @@ const char *cg_failure_reason(int error) {
     switch (error) {
     case ESTALE:
         return "another client has taken the volume over; this client is fenced";
+    case ECONNABORTED:
+        return "this client has reconnected after another one wrote to the volume; it is fenced";
     case ETIMEDOUT:
         return "the cluster did not respond before the deadline (timeout=)";
     case EACCES:

@@ -5,7 +5,9 @@
 #include <string.h>
 
 #include "copygate.h"
+#include "frontends/nbdkit_clients.h"
 #include "frontends/nbdkit_options.h"
+#include "frontends/nbdkit_peer.h"
 #include "frontends/nbdkit_renewal.h"
 #include "frontends/nbdkit_startup.h"
 #include "frontends/nbdkit_volumes.h"
@@ -33,9 +35,14 @@ int nbd_plugin_get_ready(const char *command) {
 }
 
 int nbd_plugin_after_fork(const char *command) {
+    int listener = nbd_peer_find_listener(); // before the core listens for its metrics
     if (nbd_startup_resume() != 0 || nbd_startup_check_access(options.client.mds) != 0 ||
+        nbd_peer_init(options.client.mds, options.allow_remote) != 0 ||
         nbd_volumes_start(&options) != 0) {
         return -1;
+    }
+    if (!options.shared) {
+        nbd_record_start(listener);
     }
     if (nbd_startup_finish() != 0) {
         return -1;
@@ -47,6 +54,7 @@ int nbd_plugin_after_fork(const char *command) {
 void nbd_plugin_cleanup(void) {
     nbd_renewal_stop();
     nbd_cache_stop();
+    nbd_record_stop();
     nbd_volumes_stop();
 }
 
@@ -58,7 +66,11 @@ static const char *plain_name(const char *name) {
     return name + strspn(name, "/");
 }
 
-int nbd_plugin_list_exports(int (*add)(void *context, const char *name), void *context) {
+int nbd_plugin_list_exports(bool is_tls, int (*add)(void *context, const char *name),
+                            void *context) {
+    if (nbd_peer_admit(is_tls) != 0) {
+        return -1;
+    }
     if (options.volume != NULL) {
         return add(context, plain_name(options.volume));
     }
@@ -82,7 +94,7 @@ const char *nbd_plugin_default_export(void) {
 
 struct nbd_handle *nbd_plugin_open(bool read_only) {
     const char *name = nbdkit_export_name();
-    if (name == NULL) {
+    if (name == NULL || nbd_peer_admit(nbdkit_is_tls() == 1) != 0) {
         return NULL;
     }
     name = plain_name(name);

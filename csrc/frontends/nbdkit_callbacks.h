@@ -21,7 +21,8 @@ void nbd_plugin_cleanup(void);
 void nbd_plugin_unload(void);
 
 // Calls `add` with the name of each export, until it returns -1.
-int nbd_plugin_list_exports(int (*add)(void *context, const char *name), void *context);
+int nbd_plugin_list_exports(bool is_tls, int (*add)(void *context, const char *name),
+                            void *context);
 
 const char *nbd_plugin_default_export(void);
 

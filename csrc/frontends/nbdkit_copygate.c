@@ -13,7 +13,6 @@
 #include "frontends/nbdkit_handles.h"
 #include "frontends/nbdkit_options.h"
 #include "frontends/nbdkit_volumes.h"
-#include "volume/claim.h"
 
 #define NBDKIT_API_VERSION 2
 #include <nbdkit-plugin.h>
@@ -52,8 +51,7 @@ static int add_export(void *exports, const char *name) {
 
 static int plugin_list_exports(int readonly, int is_tls, struct nbdkit_exports *exports) {
     (void)readonly;
-    (void)is_tls;
-    return nbd_plugin_list_exports(add_export, exports);
+    return nbd_plugin_list_exports(is_tls != 0, add_export, exports);
 }
 
 static const char *plugin_default_export(int readonly, int is_tls) {
@@ -63,12 +61,6 @@ static const char *plugin_default_export(int readonly, int is_tls) {
 }
 
 static struct nbd_volume *export_of(const struct nbd_handle *handle) {
-    return handle->export;
-}
-
-// For a request that modifies the volume, and so may take it over.
-static struct nbd_volume *claim_export(const struct nbd_handle *handle) {
-    cg_volume_claim(handle->export->volume, handle->position);
     return handle->export;
 }
 
@@ -131,35 +123,39 @@ static int plugin_pread(void *handle, void *buffer, uint32_t count, uint64_t off
                         uint32_t flags) {
     struct nbd_volume *export = export_of(handle);
     (void)flags;
-    int r = cg_pread(export->volume, buffer, count, offset);
+    int r = nbd_handle_admit(handle, false);
+    r = r != 0 ? r : cg_pread(export->volume, buffer, count, offset);
     return r < 0 ? nbd_volume_failed(export, "read", count, offset, r) : 0;
 }
 
 // NBDKIT_FLAG_FUA needs no code: every write that the core completes is durable.
 static int plugin_pwrite(void *handle, const void *buffer, uint32_t count, uint64_t offset,
                          uint32_t flags) {
-    struct nbd_volume *export = claim_export(handle);
+    struct nbd_volume *export = export_of(handle);
     (void)flags;
-    int r = cg_pwrite(export->volume, buffer, count, offset);
+    int r = nbd_handle_admit(handle, true);
+    r = r != 0 ? r : cg_pwrite(export->volume, buffer, count, offset);
     return r < 0 ? nbd_volume_failed(export, "write", count, offset, r) : 0;
 }
 
 static int plugin_flush(void *handle, uint32_t flags) {
     struct nbd_volume *export = export_of(handle);
     (void)flags;
-    int r = cg_flush(export->volume);
+    int r = nbd_handle_admit(handle, false);
+    r = r != 0 ? r : cg_flush(export->volume);
     return r < 0 ? nbd_volume_failed(export, "flush", 0, 0, r) : 0;
 }
 
 static int plugin_trim(void *handle, uint32_t count, uint64_t offset, uint32_t flags) {
-    struct nbd_volume *export = claim_export(handle);
+    struct nbd_volume *export = export_of(handle);
     (void)flags;
-    int r = cg_trim(export->volume, count, offset);
+    int r = nbd_handle_admit(handle, true);
+    r = r != 0 ? r : cg_trim(export->volume, count, offset);
     return r < 0 ? nbd_volume_failed(export, "trim", count, offset, r) : 0;
 }
 
 static int plugin_zero(void *handle, uint32_t count, uint64_t offset, uint32_t flags) {
-    struct nbd_volume *export = claim_export(handle);
+    struct nbd_volume *export = export_of(handle);
     uint32_t zero_flags = 0;
     if (!(flags & NBDKIT_FLAG_MAY_TRIM)) {
         zero_flags |= CG_IO_NO_HOLE;
@@ -167,7 +163,8 @@ static int plugin_zero(void *handle, uint32_t count, uint64_t offset, uint32_t f
     if (flags & NBDKIT_FLAG_FAST_ZERO) {
         zero_flags |= CG_IO_FAST_ZERO;
     }
-    int r = cg_write_zeroes(export->volume, count, offset, zero_flags);
+    int r = nbd_handle_admit(handle, true);
+    r = r != 0 ? r : cg_write_zeroes(export->volume, count, offset, zero_flags);
     if (r == -ENOTSUP) {
         // Not a failure: nbdkit tells the client, or writes zeros where it did not ask to be fast.
         nbdkit_set_error(EOPNOTSUPP);
@@ -188,7 +185,9 @@ static int plugin_extents(void *handle, uint32_t count, uint64_t offset, uint32_
     const uint64_t end = offset + count;
     struct cg_extent found[EXTENTS_PER_CALL];
     for (unsigned total = 0; offset < end && total < EXTENTS_PER_REPLY;) {
-        int n = cg_block_status(export->volume, end - offset, offset, found, EXTENTS_PER_CALL);
+        int n = nbd_handle_admit(handle, false);
+        n = n != 0 ? n
+                   : cg_block_status(export->volume, end - offset, offset, found, EXTENTS_PER_CALL);
         if (n < 0) {
             return nbd_volume_failed(export, "block status", end - offset, offset, n);
         }

@@ -8,6 +8,8 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "frontends/nbdkit_peer.h"
+
 #define NBDKIT_API_VERSION 2
 #include <nbdkit-plugin.h>
 
@@ -16,6 +18,7 @@ static pthread_key_t closed_handle; // the handle that this thread closed last, 
 
 static void handle_destroy(void *pointer) {
     struct nbd_handle *handle = pointer;
+    nbd_record_leave(&handle->recorded);
     nbd_volume_release(handle->export);
     free(handle);
 }
@@ -30,6 +33,10 @@ static struct nbd_handle *handle_create(const char *name, bool read_only) {
     handle->export = nbd_volume_acquire(name, read_only, &handle->position);
     if (handle->export == NULL) {
         free(handle);
+        return NULL;
+    }
+    if (nbd_record_enter(&handle->recorded, handle->export) != 0) {
+        handle_destroy(handle);
         return NULL;
     }
     handle->cache.volume = handle->export->volume;
@@ -65,6 +72,7 @@ struct nbd_handle *nbd_handle_open(const char *name, bool read_only) {
 void nbd_handle_close(struct nbd_handle *handle) {
     struct nbd_handle *earlier = pthread_getspecific(closed_handle);
     assert(handle != earlier);
+    handle->recorded.was_reset = nbd_peer_was_reset();
     if (!behind_filter || pthread_setspecific(closed_handle, handle) != 0) {
         handle_destroy(handle);
     } else if (earlier != NULL) {

@@ -22,6 +22,7 @@ const char nbd_options_help[] =
     "owner=NAME           Owner of the volume (default: as for the copygate command).\n"
     "password-file=FILE   File with the password for owner=root.\n"
     "shared=BOOL          Write without fencing other writers (default: no).\n"
+    "allow-remote=BOOL    Admit all machines and users without TLS (default: no).\n"
     "timeout=SECONDS      Time a request waits for the cluster (default: forever).";
 
 static int set_text(char **field, const char *key, const char *value) {
@@ -111,9 +112,9 @@ static int set_password_file(struct nbd_options *options, const char *path) {
     return 0;
 }
 
-static int set_shared(struct nbd_options *options, const char *value) {
-    if (options->shared_given) {
-        nbdkit_error("shared= is given twice: give it once");
+static int set_bool(bool *field, bool *given, const char *key, const char *value) {
+    if (*given) {
+        nbdkit_error("%s= is given twice: give it once", key);
         return -1;
     }
     // nbdkit_parse_bool's own message does not name the option.
@@ -121,13 +122,21 @@ static int set_shared(struct nbd_options *options, const char *value) {
     static const char *const no[] = {"0", "false", "f", "no", "n", "off"};
     for (size_t i = 0; i < sizeof(yes) / sizeof(yes[0]); i++) {
         if (strcasecmp(value, yes[i]) == 0 || strcasecmp(value, no[i]) == 0) {
-            options->shared = strcasecmp(value, yes[i]) == 0;
-            options->shared_given = true;
+            *field = strcasecmp(value, yes[i]) == 0;
+            *given = true;
             return 0;
         }
     }
-    nbdkit_error("invalid shared=%s: use shared=yes or shared=no", value);
+    nbdkit_error("invalid %s=%s: use %s=yes or %s=no", key, value, key, key);
     return -1;
+}
+
+static int set_shared(struct nbd_options *options, const char *value) {
+    return set_bool(&options->shared, &options->shared_given, "shared", value);
+}
+
+static int set_allow_remote(struct nbd_options *options, const char *value) {
+    return set_bool(&options->allow_remote, &options->allow_remote_given, "allow-remote", value);
 }
 
 static int set_timeout(struct nbd_options *options, const char *value) {
@@ -160,7 +169,7 @@ int nbd_options_set(struct nbd_options *options, const char *key, const char *va
     } known[] = {
         {"volume", set_volume},     {"default", set_default}, {"mds", set_mds},
         {"identity", set_identity}, {"owner", set_owner},     {"password-file", set_password_file},
-        {"shared", set_shared},     {"timeout", set_timeout},
+        {"shared", set_shared},     {"timeout", set_timeout}, {"allow-remote", set_allow_remote},
     };
     for (size_t i = 0; i < sizeof(known) / sizeof(known[0]); i++) {
         if (strcmp(key, known[i].key) == 0) {
@@ -172,7 +181,7 @@ int nbd_options_set(struct nbd_options *options, const char *key, const char *va
         return -1;
     }
     nbdkit_error("unknown option %s=: valid options are volume=, default=, mds=, owner=, "
-                 "password-file=, shared=, timeout= and identity=",
+                 "password-file=, shared=, allow-remote=, timeout= and identity=",
                  key);
     return -1;
 }

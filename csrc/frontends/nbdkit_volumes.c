@@ -247,6 +247,7 @@ static int nbd_errno(int error) {
     case EACCES:
         return EPERM;
     case ESTALE:
+    case ECONNABORTED:
         return ESHUTDOWN;
     default:
         return EIO;

@@ -296,3 +296,29 @@ CG_API void cg_volume_stats_sized(const struct cg_volume *volume, struct cg_volu
 CG_API const char *cg_version(void) {
     return "copygate " COPYGATE_VERSION;
 }
+
+struct volume_call {
+    struct cg_task task;
+    struct cg_waiter waiter;
+    struct cg_client *client;
+    void (*function)(void *context);
+    void *context;
+};
+
+static void volume_call_run(struct cg_task *task) {
+    struct volume_call *call = CG_CONTAINER_OF(task, struct volume_call, task);
+    call->function(call->context);
+    cg_waiter_done(call->client, &call->waiter);
+}
+
+void cg_volume_call(struct cg_volume *volume, void (*function)(void *context), void *context) {
+    struct volume_call call = {
+        .task.run = volume_call_run,
+        .client = volume->client,
+        .function = function,
+        .context = context,
+    };
+    cg_waiter_init(&call.waiter);
+    cg_client_post(call.client, &call.task);
+    cg_client_wait(call.client, &call.waiter);
+}

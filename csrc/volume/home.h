@@ -56,6 +56,10 @@ int cg_volume_leave_start(struct cg_volume *volume, void (*done)(void *user), vo
 
 // ---- Clients that come back
 
+// Runs `function` where the calls that need "the reactor's thread" are allowed, and waits for it.
+// For a client in CG_CLIENT_OWN_THREAD mode. Any thread.
+void cg_volume_call(struct cg_volume *volume, void (*function)(void *context), void *context);
+
 // What a client sees that connects now. The reactor's thread.
 struct cg_volume_seen cg_volume_seen(const struct cg_volume *volume);
 
@@ -72,8 +76,9 @@ bool cg_volume_is_unchanged(const struct cg_volume *volume, const struct cg_volu
 bool cg_volume_is_writer(const struct cg_volume *volume);
 
 // For a client that may be a fenced one: the handle's first write takes the volume over only if its
-// last writer has closed it. The write waits a few seconds for that, and then fences the handle.
-// `or_expired`: a writer whose lease has expired counts as closed.
+// last writer has closed it. The write waits a few seconds for that, and then fences the handle. So
+// does a writer that had closed the volume before the handle was opened. `or_expired` lifts the
+// last rule, and lets a writer whose lease has expired count as closed.
 void cg_volume_yield(struct cg_volume *volume, bool or_expired);
 
 // As cg_volume_open_start, for a client that may have written; `seen` NULL: it has not. An

@@ -102,7 +102,7 @@ def export(app: App, *, backups: Backups, image: str, image_format: str, **optio
     "--listen", metavar="HOST:PORT|unix:PATH",
     help="Address for NBD clients (default: a Unix socket that only this user can open).",
 )  # fmt: skip
-@click.option("--allow-remote", is_flag=True, help="Allow an address that other machines reach.")
+@click.option("--allow-remote", is_flag=True, help="Admit other machines and all local users.")
 @pass_app
 def serve(app: App, *, backups: Backups, **options: Any) -> None:
     """Export a backup read-only over NBD, without a cluster.

@@ -31,8 +31,8 @@ def nbd() -> None:
 @click.option(
     "--listen", metavar="unix:PATH|tcp:HOST:PORT",
     help="Address to listen at (default: a Unix socket in the runtime directory; its path is "
-    "printed). Only this user and --group can open a Unix socket. Without TLS, any client "
-    "that can connect to a TCP address can read and write.",
+    "printed). Only this user and --group can open a Unix socket. A loopback port admits "
+    "root, this user and the users of the cluster's Unix sockets.",
 )  # fmt: skip
 @click.option("--read-only", is_flag=True, help="Serve read-only. No other client is fenced.")
 @click.option(
@@ -48,8 +48,8 @@ def nbd() -> None:
 @timeout_option("forever")
 @click.option(
     "--allow-remote", is_flag=True,
-    help="Allow addresses other than loopback without TLS. Any client that can connect can read "
-    "and write the volume.",
+    help="Admit other machines and all local users without TLS. Any client that can connect can "
+    "read and write the volume.",
 )  # fmt: skip
 @tls_options()
 @click.option(
@@ -112,6 +112,7 @@ def serve(
         metrics=metrics_endpoint(metrics),
         identity=app.identity,
         mds_grpc=app.mds_grpc,
+        allow_remote=allow_remote,
     )
     if plugin is None:
         _serve_here(app, export, endpoint, group, chosen, audit_log=audit_log)
@@ -132,9 +133,10 @@ def _bind(
     sock, bound = nbdkit.listen(endpoint)
     for_user_and_group(bound, group)
     uri = nbd_uri(bound, volume or "", tls=tls is not None)
+    is_open = export.allow_remote and not (tls or bound.is_unix)
     app.emit(
         {"uri": uri, "volume": volume, "read_only": export.read_only},
-        lambda: _tell(uri, volume, None if tls or bound.is_unix else bound),
+        lambda: _tell(uri, volume, bound if is_open else None),
     )
     return sock, bound
 

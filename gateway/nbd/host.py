@@ -12,10 +12,9 @@ from gateway.base.session import Session
 from gateway.daemon import background
 from gateway.daemon.child import IO_METRICS
 from gateway.daemon.lifecycle import Stopper
-from gateway.nbd import state
 from gateway.nbd.nbdkit import BACKLOG, Export
 from gateway.nbd.relay_process import RelayProcess, Sockets
-from gateway.nbd.server import Server, set_log
+from gateway.nbd.server import Server, default_clients_file, set_log
 from gateway.nbd.tls import Tls
 from gateway.nbd.upgrade import Legacy, inherit, inherit_relay, reason_file, take_requests, upgrade
 from gateway.rpc.endpoint import Endpoint
@@ -56,6 +55,7 @@ def start_server(
         legacy=legacy,
         clients_file=clients_file,
         relayed=relayed,
+        allow_remote=export.allow_remote,
     )
 
 
@@ -142,7 +142,7 @@ async def serve(
             own,
             log_level=log_level,
             legacy=legacy,
-            clients_file=state.clients_file(endpoint, public),
+            clients_file=Path(default_clients_file(public.fileno())),
             relayed=sockets is not None,
         )
         for descriptor in legacy[1] if legacy is not None else ():

@@ -39,6 +39,13 @@ cdef extern from "rpc/home.h" nogil:
         pass
 
 
+cdef extern from "frontends/nbd/clients.h" nogil:
+    enum:
+        PATH_MAX
+
+    void nbd_clients_default_path(int listener, char *path)
+
+
 cdef extern from "frontends/nbd/host.h" nogil:
     enum:
         NBD_LISTENERS_MAX
@@ -69,6 +76,7 @@ cdef extern from "frontends/nbd/host.h" nogil:
         unsigned listener_count
         const char *clients_file
         bint relayed
+        bint allow_remote
 
     int cg_nbd_start(const nbd_server_options *options, const cg_home *home,
                      const nbd_legacy *legacy, cg_nbd_host **out)
@@ -89,6 +97,13 @@ _LOG_LEVELS = {"debug": 0, "info": 1, "warning": 2, "error": 3}
 def set_log(level: str) -> None:
     """Sends the server's log lines from ``level`` on to standard error."""
     cg_nbd_log_from(_LOG_LEVELS[level])
+
+
+def default_clients_file(listener: int) -> str:
+    """Where the server at this listening socket keeps the record of its clients."""
+    cdef char[PATH_MAX] path
+    nbd_clients_default_path(listener, path)
+    return os.fsdecode(<bytes>path)
 
 
 cdef class Server:
@@ -117,6 +132,7 @@ cdef class Server:
         legacy: tuple[bytes, list[int]] | None = None,
         clients_file: object = None,
         relayed: bool = False,
+        allow_remote: bool = False,
     ) -> None:
         if self._host != NULL:
             raise RuntimeError("the server is already running")
@@ -146,6 +162,7 @@ cdef class Server:
         if texts[6] is not None:
             options.clients_file = texts[6]
         options.relayed = relayed
+        options.allow_remote = allow_remote
         options.read_only = read_only
         options.shared = shared
         options.timeout_ms = CG_TIMEOUT_FOREVER_MS if timeout_s is None else timeout_s * 1000

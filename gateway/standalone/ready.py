@@ -78,7 +78,9 @@ def describe(plan: Plan, mds: MdsServer, disks: list[Disk], endpoint: Endpoint |
         data=str(plan.folder),
         mds=mds.address,
         mds_grpc=mds.grpc_address,
-        tcp=tuple(_over_tcp(plan, mds, disks, None if plan.nbd_tls else endpoint)),
+        tcp=tuple(
+            _over_tcp(plan, mds, disks, None if plan.nbd_tls or not plan.allow_remote else endpoint)
+        ),
         group=plan.group,
         replicas=mds.replicas,
         chunkserver=disks[0].address if disks else "",

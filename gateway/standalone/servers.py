@@ -242,4 +242,6 @@ def _export(session: Session, plan: Plan, core_metrics: Endpoint | None) -> Expo
         password_file=session.root_password_file,
         timeout=plan.timeout,
         metrics=core_metrics,
+        allow_remote=plan.allow_remote,
+        state_directory=plan.folder,
     )

@@ -11,6 +11,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from support.doors import DOORS, PLUGINS
 from support.libnbd import close, connect, nbd
 from support.nbd_tls import psk_uri
 from support.process import runs, says
@@ -76,9 +77,17 @@ def restart(server, how="kill"):
     server.daemon.start()
 
 
-@pytest.mark.parametrize(("tcp", "how"), [(False, "stop"), (True, "kill")])
-def test_fenced_qemu_stays_fenced_and_the_volume_migrates_back(stack, other, tcp, how):
-    server = stack.gateway("disk", tcp=tcp)
+@pytest.mark.parametrize(
+    ("door", "tcp", "how"),
+    [
+        ("core", False, "stop"),
+        ("core", True, "kill"),
+        ("c", False, "kill"),
+        ("python", True, "kill"),
+    ],
+)
+def test_fenced_qemu_stays_fenced_and_the_volume_migrates_back(stack, other, door, tcp, how):
+    server = stack.gateway("disk", door=door, tcp=tcp)
     with contextlib.ExitStack() as guests:
         with qemu(server) as first:
             assert first(1)
@@ -131,8 +140,9 @@ def test_process_does_not_read_another_volume_that_has_taken_the_name(stack, oth
     del lost
 
 
-def test_process_stays_fenced_after_the_other_writer_has_closed(stack, other):
-    server = stack.gateway("disk")
+@pytest.mark.parametrize("door", DOORS)
+def test_process_stays_fenced_after_the_other_writer_has_closed(stack, other, door):
+    server = stack.gateway("disk", door=door)
     lost = connect(server.uri)  # it need not have written
     server.daemon.kill()
     close(writer(other.uri, b"new"))
@@ -150,8 +160,50 @@ def test_process_stays_fenced_after_the_other_writer_has_closed(stack, other):
     del lost
 
 
-def test_new_client_at_a_lost_address_writes_once_the_writer_has_closed(stack, other):
-    server = stack.gateway("disk", tcp=True)
+@pytest.mark.parametrize("plugin", PLUGINS)
+def test_process_stays_fenced_after_nbdkit_was_stopped_and_queried(stack, other, plugin):
+    server = stack.gateway("disk", door=plugin)
+    lost = writer(server.uri)
+    os.kill(server.daemon.pid, signal.SIGTERM)  # each of its threads exits after a request
+    wait_until(lambda: is_disconnected(lost), "the shutdown")
+    restart(server, "stop")
+    close(writer(other.uri))
+    query = nbd.NBD()
+    query.set_opt_mode(True)
+    query.connect_uri(server.uri)
+    query.opt_info()
+    query.opt_abort()
+    wait_until(lambda: not sessions_of(stack, server), "the end of the query")
+    assert not writes(connect(server.uri))
+
+
+def is_disconnected(handle):
+    with contextlib.suppress(nbd.Error):
+        handle.flush()
+    return handle.aio_is_dead() or handle.aio_is_closed()
+
+
+@pytest.mark.parametrize("door", ["core", "c"])
+def test_address_stays_fenced_after_the_other_writer_has_closed(stack, other, door):
+    server = stack.gateway("disk", door=door, tcp=True)
+    lost = writer(server.uri)
+    restart(server)
+    close(writer(other.uri))
+    wait_until(lambda: not sessions_of(stack, other), "the other writer's exit")
+    first = connect(server.uri)
+    assert not writes(first)
+    restart(server)
+    second = connect(server.uri)
+    assert not writes(second)
+    close(second)
+    wait_until(lambda: not sessions_of(stack, server), "the refused client's exit")
+    assert writes(connect(server.uri))
+    del lost
+
+
+@pytest.mark.parametrize("door", ["core", "c"])
+def test_new_client_at_a_lost_address_writes_once_the_writer_has_closed(stack, other, door):
+    server = stack.gateway("disk", door=door, tcp=True)
     lost = writer(server.uri)
     server.daemon.kill()
     source = writer(other.uri)
@@ -171,16 +223,21 @@ def test_writer_continues_through_more_restarts_than_the_mds_remembers(stack, ot
         handles.append(writer(other.uri))
 
 
-def test_client_whose_connection_was_reset_stays_fenced(stack, other):
-    server = stack.gateway("disk", tcp=True)
+@pytest.mark.parametrize("door", ["core", "python"])
+def test_client_whose_connection_was_reset_stays_fenced(stack, other, door):
+    server = stack.gateway("disk", door=door, tcp=True)
+    close(writer(server.uri))  # a client that leaves is forgotten
+    close(writer(other.uri))
+    wait_until(lambda: not sessions_of(stack, other), "the other writer's exit")
     lost = writer(server.uri)
     with socket.socket(fileno=os.dup(lost.aio_get_fd())) as link:
         link.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     del lost
-    owner = writer(other.uri, b"new")
+    wait_until(lambda: not sessions_of(stack, server), "the end of the connection")
+    close(writer(other.uri, b"new"))
+    wait_until(lambda: not sessions_of(stack, other), "the other writer's exit")
     assert not writes(connect(server.uri))
-    assert owner.pread(3, 0) == b"new"
-    assert writes(owner)
+    assert connect(other.uri).pread(3, 0) == b"new"
 
 
 def test_tls_client_stays_fenced(stack, other, tmp_path):

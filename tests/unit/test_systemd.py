@@ -51,6 +51,8 @@ def test_it_is_hardened_and_its_command_exists(unit: Path) -> None:
     if unit.stem == "copygate-portal":
         assert "AmbientCapabilities=CAP_NET_ADMIN CAP_NET_RAW" in lines
         wanted = [FOR_PORTAL.get(line.partition("=")[0], line) for line in wanted]
+    if unit.stem in ("copygate", "copygate-nbd", "copygate-nbd@"):  # to find a TCP client's user
+        wanted = [line.replace("AF_UNIX", "AF_UNIX AF_NETLINK") for line in wanted]
     assert [line for line in wanted if line not in lines] == []
     if " nbd serve " in unit.read_text():  # for its record of clients
         assert "StateDirectory=copygate-nbd" in lines

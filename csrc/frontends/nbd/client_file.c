@@ -2,21 +2,99 @@
 //
 // The file with the record of clients. It is replaced as a whole, and removed when it is empty.
 // Each line is: PEER FILE_ID EPOCH OPENING LENGTH_OF_NAME VOLUME_NAME
-#include <assert.h>
+#include <endian.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
 #include <libgen.h>
 #include <limits.h>
+#include <netdb.h>
+#include <nettle/sha2.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/socket.h>
+#include <sys/stat.h>
+#include <sys/un.h>
 #include <unistd.h>
 
 #include "base/log.h"
-#include "frontends/nbd/server_internal.h"
+#include "frontends/nbd/clients.h"
+#include "frontends/nbd/protocol.h"
 
 #define CONSEQUENCE "a fenced client could take its volume back after a restart"
+
+// ---- The default path
+
+static void directory_create(char *path) {
+    for (char *slash = strchr(path + 1, '/'); slash != NULL; slash = strchr(slash + 1, '/')) {
+        *slash = '\0';
+        (void)mkdir(path, 0700);
+        *slash = '/';
+    }
+    (void)mkdir(path, 0700);
+}
+
+// Not the run directory: clients on other machines outlast a reboot of this one.
+static void directory_choose(char path[PATH_MAX]) {
+    const char *given = getenv("STATE_DIRECTORY"), *state = getenv("XDG_STATE_HOME");
+    const char *home = getenv("HOME");
+    if (given != NULL && strcspn(given, ":") > 0) {
+        snprintf(path, PATH_MAX, "%.*s", (int)strcspn(given, ":"), given);
+    } else if (state != NULL && state[0] != '\0') {
+        snprintf(path, PATH_MAX, "%s/copygate-nbd", state);
+    } else if (geteuid() == 0) {
+        snprintf(path, PATH_MAX, "/var/lib/copygate-nbd");
+    } else {
+        snprintf(path, PATH_MAX, "%s/.local/state/copygate-nbd", home != NULL ? home : "");
+    }
+    directory_create(path);
+    if (access(path, W_OK) == 0) {
+        return;
+    }
+    // For example, `nbdkit -u` changes the user but not the environment.
+    char spare[64];
+    struct stat found;
+    snprintf(spare, sizeof(spare), "/var/tmp/copygate-nbd-%u", (unsigned)geteuid());
+    (void)mkdir(spare, 0700);
+    if (lstat(spare, &found) == 0 && found.st_uid == geteuid() &&
+        (found.st_mode & (S_IFMT | S_IRWXG | S_IRWXO)) == S_IFDIR) {
+        snprintf(path, PATH_MAX, "%s", spare);
+    }
+}
+
+static void listener_describe(int listener, char text[PATH_MAX]) {
+    union {
+        struct sockaddr any;
+        struct sockaddr_un local;
+        struct sockaddr_storage storage;
+    } address = {.storage = {0}};
+    socklen_t size = sizeof(address);
+    char host[NI_MAXHOST] = "", port[NI_MAXSERV] = "";
+    (void)getsockname(listener, &address.any, &size);
+    if (address.any.sa_family != AF_UNIX) {
+        (void)getnameinfo(&address.any, size, host, sizeof(host), port, sizeof(port),
+                          NI_NUMERICHOST | NI_NUMERICSERV);
+        snprintf(text, PATH_MAX, "%s:%s", host, port);
+    } else if (realpath(address.local.sun_path, text) == NULL) {
+        snprintf(text, PATH_MAX, "%s", address.local.sun_path);
+    }
+}
+
+void nbd_clients_default_path(int listener, char path[PATH_MAX]) {
+    char address[PATH_MAX];
+    uint8_t digest[SHA256_DIGEST_SIZE];
+    struct sha256_ctx hash;
+    listener_describe(listener, address);
+    sha256_init(&hash);
+    sha256_update(&hash, strlen(address), (const uint8_t *)address);
+    sha256_digest(&hash, sizeof(digest), digest);
+    uint64_t number;
+    memcpy(&number, digest, sizeof(number));
+    directory_choose(path);
+    size_t length = strlen(path);
+    snprintf(path + length, PATH_MAX - length, "/clients-%016" PRIx64, be64toh(number));
+}
 
 // ---- Loading
 
@@ -41,8 +119,8 @@ static bool file_read_client(FILE *file, struct nbd_clients *clients) {
     return client != NULL;
 }
 
-void nbd_clients_load(struct nbd_server *server) {
-    const char *path = server->options.clients_file;
+void nbd_clients_load(struct nbd_clients *clients) {
+    const char *path = clients->path;
     FILE *file = fopen(path, "re");
     if (file == NULL) {
         if (errno != ENOENT) {
@@ -52,7 +130,7 @@ void nbd_clients_load(struct nbd_server *server) {
     }
     bool valid = true;
     for (int next; valid && (next = fgetc(file)) != EOF;) {
-        valid = ungetc(next, file) != EOF && file_read_client(file, &server->record);
+        valid = ungetc(next, file) != EOF && file_read_client(file, clients);
     }
     if (!valid || ferror(file)) {
         cg_log(CG_LOG_ERROR, "%s is damaged; " CONSEQUENCE, path);
@@ -60,7 +138,7 @@ void nbd_clients_load(struct nbd_server *server) {
     fclose(file);
 }
 
-// ---- Saving, on a thread of the reactor's pool
+// ---- Saving
 
 static int file_sync_directory(const char *path) {
     char copy[PATH_MAX];
@@ -74,9 +152,9 @@ static int file_sync_directory(const char *path) {
     return result;
 }
 
-static int file_replace(const struct nbd_save *save) {
+static int file_replace(const char *path, const struct nbd_save *save) {
     char fresh[PATH_MAX];
-    if (snprintf(fresh, sizeof(fresh), "%s.new", save->path) >= (int)sizeof(fresh)) {
+    if (snprintf(fresh, sizeof(fresh), "%s.new", path) >= (int)sizeof(fresh)) {
         return -ENAMETOOLONG;
     }
     int fd = open(fresh, O_WRONLY | O_CREAT | O_TRUNC | O_NOFOLLOW | O_CLOEXEC, 0600);
@@ -85,23 +163,20 @@ static int file_replace(const struct nbd_save *save) {
     }
     errno = ENOSPC; // for a short write
     bool replaced = write(fd, save->text, save->length) == (ssize_t)save->length &&
-                    fsync(fd) == 0 && rename(fresh, save->path) == 0;
+                    fsync(fd) == 0 && rename(fresh, path) == 0;
     int result = replaced ? 0 : -errno;
     close(fd);
     return result;
 }
 
-static void file_run_save(struct cg_file_op *op) {
-    const struct nbd_save *save = CG_CONTAINER_OF(op, struct nbd_save, op);
-    if (save->length == 0 && unlink(save->path) != 0) {
-        op->result = errno == ENOENT ? 0 : -errno;
-        return;
+int nbd_clients_write(const struct nbd_clients *clients) {
+    const struct nbd_save *save = &clients->save;
+    if (save->length == 0 && unlink(clients->path) != 0) {
+        return errno == ENOENT ? 0 : -errno;
     }
-    int result = save->length > 0 ? file_replace(save) : 0;
-    op->result = result != 0 ? result : file_sync_directory(save->path);
+    int result = save->length > 0 ? file_replace(clients->path, save) : 0;
+    return result != 0 ? result : file_sync_directory(clients->path);
 }
-
-// ---- Saving, on the reactor
 
 static bool file_format(const struct nbd_clients *clients, struct nbd_save *save) {
     FILE *text = open_memstream(&save->text, &save->length);
@@ -118,11 +193,9 @@ static bool file_format(const struct nbd_clients *clients, struct nbd_save *save
     return fclose(text) == 0 && complete;
 }
 
-// A failure stops no client. The server's sweep repeats the save.
-static void file_end_save(struct nbd_clients *clients, int result) {
+void nbd_clients_end_save(struct nbd_clients *clients, int result) {
     if (result != 0 && !clients->failing) {
-        cg_log(CG_LOG_ERROR, "cannot write %s: %s; " CONSEQUENCE, clients->save.path,
-               strerror(-result));
+        cg_log(CG_LOG_ERROR, "cannot write %s: %s; " CONSEQUENCE, clients->path, strerror(-result));
     }
     free(clients->save.text);
     clients->failing = result != 0;
@@ -130,34 +203,15 @@ static void file_end_save(struct nbd_clients *clients, int result) {
     clients->saving = false;
 }
 
-static void file_on_saved(struct cg_file_op *op) {
-    struct nbd_server *server = CG_CONTAINER_OF(op, struct nbd_server, record.save.op);
-    struct nbd_clients *clients = &server->record;
-    assert(clients->saving);
-    file_end_save(clients, (int)op->result);
-    if (clients->attempted != clients->version) {
-        nbd_clients_save(server);
-    }
-    nbd_server_recorded(server);
-}
-
-void nbd_clients_save(struct nbd_server *server) {
-    struct nbd_clients *clients = &server->record;
-    bool is_ours =
-        server->options.clients_file != NULL && !server->passed && !server->volumes.leaving;
-    if (!is_ours || clients->saving ||
+bool nbd_clients_begin_save(struct nbd_clients *clients) {
+    if (clients->path == NULL || clients->saving ||
         (clients->attempted == clients->version && !clients->failing)) {
-        return;
+        return false;
     }
-    clients->save = (struct nbd_save){
-        .op = {.opcode = CG_FILE_CALL, .call = file_run_save, .done = file_on_saved},
-        .path = server->options.clients_file,
-        .version = clients->version,
-    };
-    if (!file_format(clients, &clients->save)) {
-        file_end_save(clients, -ENOMEM);
-        return;
+    clients->save = (struct nbd_save){.version = clients->version};
+    clients->saving = file_format(clients, &clients->save);
+    if (!clients->saving) {
+        nbd_clients_end_save(clients, -ENOMEM);
     }
-    clients->saving = true;
-    cg_reactor_file(server->reactor, &clients->save.op);
+    return clients->saving;
 }

@@ -13,11 +13,10 @@
 #include <sys/socket.h>
 
 #include "base/log.h"
-#include "frontends/nbd/server_internal.h"
+#include "volume/home.h"
 
 #define PEER_PROCESS "process:"
 #define PEER_ADDRESS "address:"
-#define PEER_TLS     "tls"
 #define PEER_LOCAL   "local" // a process in another PID namespace
 #define NO_EPOCH     UINT64_MAX
 
@@ -31,22 +30,18 @@ static bool peer_is(const struct nbd_client *client, const char *kind) {
     return strncmp(client->peer, kind, strlen(kind)) == 0;
 }
 
-static void peer_of(const struct nbd_connection *connection, char peer[NBD_PEER_SIZE]) {
-    const struct nbd_server *server = connection->server;
-    struct sockaddr_storage address;
-    struct ucred process;
-    socklen_t address_size = sizeof(address), process_size = sizeof(process);
+void nbd_clients_name_peer(const struct nbd_clients *clients, int fd, pid_t pid,
+                           char peer[NBD_PEER_SIZE]) {
+    struct sockaddr_storage address = {0};
+    socklen_t address_size = sizeof(address);
     char host[NBD_PEER_SIZE - sizeof(PEER_ADDRESS)];
-    if (server->options.relayed) {
-        snprintf(peer, NBD_PEER_SIZE, PEER_TLS);
-    } else if (getpeername(connection->fd, (struct sockaddr *)&address, &address_size) == 0 &&
-               address.ss_family != AF_UNIX &&
-               getnameinfo((struct sockaddr *)&address, address_size, host, sizeof(host), NULL, 0,
-                           NI_NUMERICHOST) == 0) {
+    if (getpeername(fd, (struct sockaddr *)&address, &address_size) == 0 &&
+        address.ss_family != AF_UNIX &&
+        getnameinfo((struct sockaddr *)&address, address_size, host, sizeof(host), NULL, 0,
+                    NI_NUMERICHOST) == 0) {
         snprintf(peer, NBD_PEER_SIZE, PEER_ADDRESS "%s", host);
-    } else if (getsockopt(connection->fd, SOL_SOCKET, SO_PEERCRED, &process, &process_size) == 0 &&
-               process.pid > 0) {
-        snprintf(peer, NBD_PEER_SIZE, PEER_PROCESS "%d:%s", process.pid, server->record.boot_id);
+    } else if (pid > 0) {
+        snprintf(peer, NBD_PEER_SIZE, PEER_PROCESS "%d:%s", pid, clients->boot_id);
     } else {
         snprintf(peer, NBD_PEER_SIZE, PEER_LOCAL);
     }
@@ -65,7 +60,7 @@ static bool peer_has_exited(const struct nbd_clients *clients, const struct nbd_
 // Whether the client has chosen to leave. A firewall can reset a TCP connection, and the TLS relay
 // closes its socket for any reason.
 static bool peer_has_left(const struct nbd_client *client, enum nbd_departure how) {
-    return how <= (peer_is(client, PEER_TLS)       ? NBD_DISCONNECTED
+    return how <= (peer_is(client, NBD_PEER_TLS)   ? NBD_DISCONNECTED
                    : peer_is(client, PEER_ADDRESS) ? NBD_CLOSED
                                                    : NBD_RESET);
 }
@@ -114,15 +109,15 @@ static struct nbd_client *clients_find(struct nbd_clients *clients, const char *
     return NULL;
 }
 
-void nbd_clients_start(struct nbd_server *server) {
-    struct nbd_clients *clients = &server->record;
+void nbd_clients_start(struct nbd_clients *clients, const char *path) {
+    clients->path = path;
     FILE *file = fopen("/proc/sys/kernel/random/boot_id", "re");
     if (file != NULL) {
         (void)!fscanf(file, "%36s", clients->boot_id);
         fclose(file);
     }
-    if (server->options.clients_file != NULL) {
-        nbd_clients_load(server);
+    if (path != NULL) {
+        nbd_clients_load(clients);
         clients_prune(clients);
     }
 }
@@ -144,41 +139,36 @@ static void client_set_seen(struct nbd_clients *clients, struct nbd_client *clie
     }
 }
 
-// Finds or creates the connection's client. NULL: it needs none, or the connection has failed.
-static struct nbd_client *client_attach(struct nbd_connection *connection) {
-    struct nbd_server *server = connection->server;
-    struct nbd_clients *clients = &server->record;
-    const struct nbd_volume *volume = connection->visit.volume;
-    struct cg_volume_seen seen = {.epoch = NO_EPOCH};
-    assert(connection->client == NULL && connection->visit.admitted);
-    if (!volume->lost) {
-        struct cg_volume_info info;
-        cg_volume_info(volume->handle, &info);
-        seen = cg_volume_seen(volume->handle);
-        if (server->options.shared || info.read_only || seen.opening == 0) {
-            return NULL;
-        }
+bool nbd_clients_can_record(const struct cg_volume *handle) {
+    if (handle == NULL) {
+        return true;
     }
-    char peer[NBD_PEER_SIZE];
-    peer_of(connection, peer);
+    struct cg_volume_info info;
+    cg_volume_info(handle, &info);
+    return !info.read_only && cg_volume_seen(handle).opening != 0;
+}
+
+struct nbd_client *nbd_clients_attach(struct nbd_clients *clients, const char *peer,
+                                      const char *volume, const struct cg_volume *handle) {
+    const struct cg_volume_seen unknown = {.epoch = NO_EPOCH};
     clients_prune(clients);
-    struct nbd_client *client = clients_find(clients, peer, volume->name);
-    if (client == NULL && (client = nbd_clients_add(clients, peer, volume->name)) != NULL) {
-        client_set_seen(clients, client, seen);
+    struct nbd_client *client = clients_find(clients, peer, volume);
+    if (client == NULL && (client = nbd_clients_add(clients, peer, volume)) != NULL) {
+        client_set_seen(clients, client, handle != NULL ? cg_volume_seen(handle) : unknown);
     }
-    if (client == NULL) {
-        connection->error = -ENOMEM;
-        return NULL;
+    if (client != NULL) {
+        client->connections++;
     }
-    client->connections++;
-    connection->client = client;
     return client;
 }
 
 // The client continues with the present handle, whose writes must count as its own after the next
 // restart. A process that another writer has overtaken never writes through that handle.
-static void client_return(struct nbd_clients *clients, struct nbd_client *client,
-                          const struct cg_volume *handle) {
+void nbd_client_return(struct nbd_clients *clients, struct nbd_client *client,
+                       const struct cg_volume *handle) {
+    if (!client->unverified || handle == NULL) {
+        return;
+    }
     struct cg_volume_seen seen = cg_volume_seen(handle);
     if (cg_volume_is_unchanged(handle, &client->seen)) {
         client_set_seen(clients, client, seen);
@@ -188,44 +178,22 @@ static void client_return(struct nbd_clients *clients, struct nbd_client *client
     }
 }
 
-bool nbd_client_enter(struct nbd_connection *connection) {
-    struct nbd_server *server = connection->server;
-    struct nbd_clients *clients = &server->record;
-    const struct nbd_volume *volume = connection->visit.volume;
-    if (connection->client == NULL) {
-        struct nbd_client *client = client_attach(connection);
-        if (client == NULL) {
-            return true;
-        }
-        if (client->unverified && !volume->lost) {
-            client_return(clients, client, volume->handle);
-        }
-        nbd_clients_save(server);
-    }
-    return !clients->saving || clients->attempted >= connection->client->version;
-}
-
-void nbd_client_inherit(struct nbd_connection *connection) {
-    struct nbd_client *client = connection->inherits_client ? client_attach(connection) : NULL;
-    const struct nbd_volume *volume = connection->visit.volume;
-    if (client == NULL) {
-        return;
-    }
-    client->unverified = connection->inherits_unverified;
+void nbd_client_continue(struct nbd_clients *clients, struct nbd_client *client,
+                         const struct cg_volume *handle, bool unverified) {
+    client->unverified = unverified;
     client->expected &= client->unverified;
     // The handle has a new name if its session was replaced.
-    if (!volume->lost && !(client->unverified && peer_is(client, PEER_PROCESS))) {
-        struct cg_volume_seen seen = cg_volume_seen(volume->handle);
-        if (!cg_volume_is_unchanged(volume->handle, &client->seen)) {
+    if (handle != NULL && !(client->unverified && peer_is(client, PEER_PROCESS))) {
+        struct cg_volume_seen seen = cg_volume_seen(handle);
+        if (!cg_volume_is_unchanged(handle, &client->seen)) {
             seen.epoch = NO_EPOCH;
         }
-        client_set_seen(&connection->server->record, client, seen);
+        client_set_seen(clients, client, seen);
     }
-    nbd_clients_save(connection->server);
 }
 
-// A process is certain to be the client that was lost. Any other peer may be a new client, and is
-// refused only while another server or program is the writer.
+// A process is certain to be the client that was lost. Any other peer may be a new client. It is
+// admitted if it looks like the destination of a live migration, or once a refused one has left.
 static void client_verify(struct nbd_client *client, struct cg_volume *handle) {
     if (cg_volume_is_unchanged(handle, &client->seen)) {
         client->expected = false;
@@ -246,46 +214,39 @@ static void client_verify(struct nbd_client *client, struct cg_volume *handle) {
     client->unverified = !cg_volume_is_writer(handle);
 }
 
-bool nbd_client_admit(struct nbd_connection *connection, bool changes) {
-    struct nbd_client *client = connection->client;
-    const struct nbd_volume *volume = connection->visit.volume;
-    if (client == NULL || !client->unverified) {
+bool nbd_client_check(struct nbd_client *client, struct cg_volume *handle, bool changes) {
+    if (!client->unverified) {
         return true;
     }
     bool is_process = peer_is(client, PEER_PROCESS);
-    if (volume->lost) {
+    if (handle == NULL) {
         client->expected &= !(changes && is_process);
-    } else if (!client->fenced &&
-               (changes ||
-                (is_process && client->seen.file_id != cg_volume_seen(volume->handle).file_id))) {
-        client_verify(client, volume->handle);
+    } else if (!client->fenced && (changes || (is_process && client->seen.file_id !=
+                                                                 cg_volume_seen(handle).file_id))) {
+        client_verify(client, handle);
     }
     return !client->fenced;
 }
 
-void nbd_client_leave(struct nbd_connection *connection, enum nbd_departure how) {
-    struct nbd_client *client = connection->client;
-    if (client == NULL) {
-        return;
-    }
+bool nbd_client_detach(struct nbd_clients *clients, struct nbd_client *client,
+                       const struct cg_volume *handle, bool was_served, enum nbd_departure how) {
     assert(client->connections > 0);
-    connection->client = NULL;
     client->connections--;
-    const struct nbd_volume *volume = connection->visit.volume;
     // A client that was refused need not have been the lost one, so that is still expected.
-    if (client->yielded && volume != NULL && volume->handle != NULL) {
-        client->refused = !cg_volume_is_writer(volume->handle);
-        client->expected &= client->refused;
-        client->yielded = client->refused && client->connections > 0;
+    if (client->yielded && handle != NULL) {
+        bool refused = !cg_volume_is_writer(handle);
+        client->refused = refused && how != NBD_DROPPED; // a program that fails can reset
+        client->expected &= refused;
+        client->yielded = refused && client->connections > 0;
     }
-    bool was_served = connection->handshake == NULL;
     if (was_served && !peer_has_left(client, how)) {
         client->expected = client->unverified = true;
     } else if (was_served && peer_is(client, PEER_PROCESS)) {
         client->expected = false; // at an address, only a change tells the client from a probe
     }
-    if (client->connections == 0 && !client->expected) {
-        clients_remove(&connection->server->record, client);
-        nbd_clients_save(connection->server);
+    if (client->connections > 0 || client->expected) {
+        return false;
     }
+    clients_remove(clients, client);
+    return true;
 }

@@ -1,8 +1,8 @@
 # The NBD server on the IO core's reactor; server.h lists its files.
 nbd_lib = static_library('copygate-nbd',
   'bitmaps.c', 'client_file.c', 'clients.c', 'coalesce.c', 'connection.c', 'handshake.c', 'host.c',
-  'legacy.c', 'legacy_read.c', 'message.c', 'receive.c', 'request.c', 'server.c', 'volumes.c',
-  'waiting.c', '../failure.c',
+  'legacy.c', 'legacy_read.c', 'message.c', 'receive.c', 'recording.c', 'request.c', 'server.c',
+  'volumes.c', 'waiting.c', '../access.c', '../failure.c',
   pic: true,
   include_directories: csrc_inc,
   dependencies: [volume_dep, threads_dep])

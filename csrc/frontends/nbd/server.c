@@ -8,6 +8,7 @@
 #include <assert.h>
 #include <errno.h>
 #include <fcntl.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/epoll.h>
@@ -143,6 +144,19 @@ static void sweep_later(struct nbd_server *server) {
     }
 }
 
+static bool server_admits(struct nbd_server *server, int fd) {
+    char refusal[NBD_REFUSAL_SIZE], line[2 * NBD_REFUSAL_SIZE];
+    if (server->options.allow_remote || nbd_access_admits(&server->access, fd, refusal)) {
+        return true;
+    }
+    if (refusal[0] != '\0') {
+        snprintf(line, sizeof(line), "%s; use TLS, or admit every client with --allow-remote",
+                 refusal);
+        nbd_server_complain(server, line);
+    }
+    return false;
+}
+
 static void accept_all(struct nbd_listener *listener) {
     struct nbd_server *server = listener->server;
     while (!server->passing) { // during a live upgrade, new clients wait in the backlog
@@ -163,6 +177,10 @@ static void accept_all(struct nbd_listener *listener) {
             (void)cg_timer_arm(server->reactor, &listener->retry,
                                cg_reactor_now(server->reactor) + ACCEPT_RETRY_NS);
             return;
+        }
+        if (!server_admits(server, fd)) {
+            close(fd);
+            continue;
         }
         if (server->connections >= server->options.connections_max &&
             !nbd_server_make_room(server)) {
@@ -293,7 +311,8 @@ static int start(struct nbd_server *server, const struct nbd_server_options *opt
         .timeout_ms = options->timeout_ms,
     };
     cg_list_init(&server->volumes.all);
-    nbd_clients_start(server);
+    nbd_clients_start(&server->record, server->options.clients_file);
+    nbd_access_init(&server->access, server->options.mds);
     for (unsigned i = 0; result == 0 && i < options->listener_count; i++) {
         result = listen_at(server, options->listeners[i]);
     }

@@ -7,6 +7,7 @@
 //   message.c     requests and replies as bytes, without IO
 //   volumes.c     the volumes that are open, shared by connections
 //   clients.c     the clients that may reconnect, which client_file.c stores
+//   recording.c   connections in that record
 //   bitmaps.c     the dirty bitmaps that a client lists or selects
 //   receive.c     the bytes of a client, into the memory that the store takes
 //   request.c     one request, from its head to its reply
@@ -48,6 +49,7 @@ struct nbd_server_options {
     unsigned connections_max; // 0: 1024
     const char *clients_file; // keeps the record of clients.h across restarts; NULL: nothing does
     bool relayed;             // all connections come from the TLS relay
+    bool allow_remote;        // admit every peer, and not only those of frontends/access.h
 };
 
 // ---- Passing everything on to a successor, a newer version of the program

@@ -8,6 +8,7 @@
 
 #include "base/buffer.h"
 #include "base/reactor.h"
+#include "frontends/access.h"
 #include "frontends/nbd/clients.h"
 #include "frontends/nbd/coalesce.h"
 #include "frontends/nbd/handshake.h"
@@ -109,6 +110,7 @@ struct nbd_server {
     struct cg_client *client;
     struct nbd_volumes volumes;
     struct nbd_clients record;
+    struct nbd_access access;
     struct cg_buffer_pool *pool;
     struct cg_buffer_pool *home_pool; // of the chunkserver on this reactor, or NULL
     size_t home_held;                 // bytes of its buffers
@@ -230,5 +232,23 @@ void nbd_waiting_start(struct nbd_connection *connection);
 bool nbd_waiting_any(const struct nbd_connection *connection);
 // Frees the requests that nbd_waiting_add has kept. They are neither executed nor answered.
 void nbd_waiting_drop(struct nbd_connection *connection);
+
+// ---- recording.c
+
+// Records a connection whose visit is admitted, unless it cannot write. Harmless when repeated.
+// False: it must wait for nbd_connection_recorded before it gets the export.
+bool nbd_client_enter(struct nbd_connection *connection);
+
+// The same for a connection of a live upgrade, which has not been interrupted.
+void nbd_client_inherit(struct nbd_connection *connection);
+
+// nbd_client_check, for a request of the connection.
+bool nbd_client_admit(struct nbd_connection *connection, bool changes);
+
+// The connection sends no more requests. Harmless when repeated.
+void nbd_client_leave(struct nbd_connection *connection, enum nbd_departure how);
+
+// Writes the record in the background, if it has changed or the last save has failed.
+void nbd_clients_save(struct nbd_server *server);
 
 #endif
