@@ -2,6 +2,7 @@
 """Refuses the changes of an export that take a disk from its hosts."""
 
 import time
+from collections.abc import Set
 
 from gateway import cancellation
 from gateway.api import export_state
@@ -9,7 +10,7 @@ from gateway.base.session import Session
 from gateway.client._requests import logins_request
 from gateway.errors import BusyError
 from gateway.images import block_size
-from gateway.iscsi import records
+from gateway.iscsi import records, rules
 from gateway.iscsi.export_records import list_exports
 from gateway.proto.iscsi_pb2 import ExportRecord
 from gateway.volumes import namespace
@@ -26,22 +27,35 @@ type Hosts = dict[str, set[str] | None]
 
 
 def check_change(session: Session, change: records.Change) -> None:
-    """Raises BusyError for a new block size that the content or a host does not expect, and for a
-    new number of a LUN that has a session."""
+    """Raises BusyError for a block size that does not suit the content, and if a host that is
+    logged in would lose its disk or the right to write it."""
     if change.block_size is not None:
         block_size.check_change(session, change.volume, change.block_size)
-    elif change.lun is None:
+    record = records.choose((entry.record for entry in list_exports(session)[1]), change)
+    if not record.luns:
         return
-    record = _export_of(session, change.volume)
-    for lun in (one for one in (record.luns if record else ()) if one.volume == change.volume):
-        is_resized = change.block_size not in (None, lun.block_size or 512)
-        if is_resized or change.lun not in (None, lun.lun):
-            check_removal(session, change.volume, None)
+    alters_lun = any(
+        change.block_size not in (None, lun.block_size or 512)
+        or change.lun not in (None, lun.lun)
+        or (change.read_only and not lun.read_only)
+        for lun in record.luns
+        if lun.volume == change.volume
+    )
+    path = next((u.volume for u in record.luns if u.volume == change.volume), record.luns[0].volume)
+    allowed = {rules.check_initiator_name(name) for name in change.acl or ()}
+    if alters_lun or (change.chap and not record.chap_user):  # the first secret ends all sessions
+        check_removal(session, path, None)
+    elif allowed and not (record.acl and allowed.issuperset(record.acl)):
+        check_removal(session, path, None, spared=allowed)
 
 
-def check_removal(session: Session, path: str, gateway: str | None) -> None:
-    """Raises BusyError if a host would lose the volume with its LUN, or with that gateway."""
-    if (record := _export_of(session, path)) is None:
+def check_removal(
+    session: Session, path: str, gateway: str | None, spared: Set[str] = frozenset()
+) -> None:
+    """Raises BusyError if a host other than the `spared` ones would lose the volume, or its last
+    path with `gateway`."""
+    record = records.find((entry.record for entry in list_exports(session)[1]), path)
+    if record is None:
         return
     names = {one.gateway for one in record.gateways}
     if gateway is not None and gateway not in names:
@@ -51,13 +65,13 @@ def check_removal(session: Session, path: str, gateway: str | None) -> None:
     if record.floating and staying & hosts.keys():
         return  # the hosts follow the address
     leaving = {name: found for name, found in hosts.items() if name not in staying}
-    kept = {host for name in staying for host in hosts.get(name) or ()}
+    kept = {host for name in staying for host in hosts.get(name) or ()} | spared
     if lost := sorted({host for found in leaving.values() for host in found or ()} - kept):
         more = f" and {len(lost) - NAMED_MAX} more" * (len(lost) > NAMED_MAX)
         raise BusyError(
             f"gateway {gateway} is a host's only path to {path}"
             if staying
-            else f"a host is logged in to the target of {path}",
+            else f"this would take {path} from a host that is logged in",
             context={"by": ", ".join(lost[:NAMED_MAX]) + more},
             hint=f"{'connect it to another gateway' if staying else 'log it out'} first, or take "
             "the disk offline there and use --force",
@@ -67,10 +81,6 @@ def check_removal(session: Session, path: str, gateway: str | None) -> None:
             f"gateway {unknown[0]} has not reported which hosts use {path}",
             hint="try again, or take the disk offline on its hosts and use --force",
         )
-
-
-def _export_of(session: Session, path: str) -> ExportRecord | None:
-    return records.find((entry.record for entry in list_exports(session)[1]), path)
 
 
 def _current_hosts(session: Session, record: ExportRecord, path: str) -> Hosts:
@@ -86,7 +96,7 @@ def _current_hosts(session: Session, record: ExportRecord, path: str) -> Hosts:
         hosts: Hosts = {one.gateway: set() for one in running}
         for report in running:
             for target in (one for one in report.targets if one.iqn == record.iqn):
-                found = {one.initiator for one in target.logins.sessions}
+                found = {one.initiator.lower() for one in target.logins.sessions}
                 hosts[report.gateway] = found if target.HasField("logins") else None
         if all(one.heard_ms_ago < elapsed_ms for one in running):
             since_s, rounds = time.monotonic(), rounds + 1

@@ -188,7 +188,8 @@ class Exports:
         moves between the gateways in its subnet. The call then waits until one of them has it.
 
         Without `force`, raises BusyError for a block size that does not suit the volume's
-        partitions, and for a new block size or LUN while the target has a session.
+        partitions, for another volume's former LUN, and if a host that is logged in would lose
+        the disk or the right to write it.
         """
         if floating is not None and (gateway or portals or group is not None or network):
             raise InvalidArgumentError(
@@ -257,6 +258,7 @@ class Exports:
             if_revision=if_revision,
             choose_gateways=choose,
             fixed_portals=subnet is not None,
+            refuse_reuse=lun is not None and not force,
             check=partial(export_floating.check_change, session),
         )
         here = self._local("settle", revision=done.revision, iqn=done.iqn)

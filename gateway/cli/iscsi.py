@@ -68,7 +68,7 @@ _RUN_DIR = click.option(
 @click.option(
     "--lun", type=int, metavar="N",
     help="Logical unit number, 0 to 255 (default: a number that no other volume has had in this "
-    "target). Before you give the number of another volume, remove that disk from all hosts.",
+    "target).",
 )  # fmt: skip
 @click.option(
     "--portal", "portals", multiple=True, metavar="ADDRESS:PORT",
@@ -144,8 +144,8 @@ _RUN_DIR = click.option(
 )  # fmt: skip
 @click.option(
     "--force", is_flag=True,
-    help="Change the block size of a partitioned volume, or the block size or LUN while a host is "
-    "logged in.",
+    help="Allow a change that takes the disk from a host that is logged in, a block size that does "
+    "not suit the partitions, and a LUN that another volume has had.",
 )  # fmt: skip
 @_RUN_DIR
 @pass_app
@@ -182,13 +182,6 @@ def export(
         block_size=None if is_4kn is None else 4096 if is_4kn else 512,
         **settings,
     )
-    if result.lun_reused:
-        click.echo(
-            f"copygate: warning: another volume had LUN {result.lun} of this target before\n"
-            f"  A host that still has that disk can write to {result.volume} after it reconnects. "
-            "Remove the old disk from all hosts.",
-            err=True,
-        )
     app.emit(result, lambda: _show_export(result))
     for one in result.omitted or ():
         click.echo(f"copygate: warning: gateway {one.gateway} was omitted: {one.reason}", err=True)

@@ -473,12 +473,17 @@ class MdsClient:
         record: iscsi_pb2.ExportRecord,
         expected_revision: int,
         choose_lun_of: str | None = None,
+        *,
+        refuse_reuse: bool = False,
     ) -> ex.PutExportResponse:
         """Makes (``expected_revision`` 0) or replaces an export. BusyError: it has another revision
         than the expected one. The server gives the volume ``choose_lun_of`` a number that no other
         volume has had."""
         request = ex.PutExportRequest(
-            record=record, expected_revision=expected_revision, choose_lun_of=choose_lun_of
+            record=record,
+            expected_revision=expected_revision,
+            choose_lun_of=choose_lun_of,
+            refuse_reuse=refuse_reuse,
         )
         return await self.call(request)
 

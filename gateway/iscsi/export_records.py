@@ -53,9 +53,16 @@ def _get(session: Session, iqn: str) -> ex.ExportEntry:
 
 
 def _put(
-    session: Session, record: ExportRecord, revision: int, choose_lun_of: str | None = None
+    session: Session,
+    record: ExportRecord,
+    revision: int,
+    choose_lun_of: str | None = None,
+    *,
+    refuse_reuse: bool = False,
 ) -> ex.PutExportResponse:
-    return session.run(lambda mds: mds.change_export(record, revision, choose_lun_of))
+    return session.run(
+        lambda mds: mds.change_export(record, revision, choose_lun_of, refuse_reuse=refuse_reuse)
+    )
 
 
 def _delete(session: Session, iqn: str, revision: int) -> None:
@@ -81,6 +88,7 @@ def put_change(
     if_revision: int | None = None,
     choose_gateways: Callable[[ExportRecord], Choice | None] | None = None,
     fixed_portals: bool = False,
+    refuse_reuse: bool = False,
     check: Callable[[ExportRecord, ExportRecord], None] = lambda _old, _new: None,
 ) -> Recorded:
     """Records a change. A new export takes omitted settings from the volume's last one.
@@ -143,7 +151,13 @@ def put_change(
         automatic = change.lun is None and records.find([record], change.volume) is None
         try:
             expected = full.revision if full else 0
-            done = _put(session, new, expected, change.volume if automatic else None)
+            done = _put(
+                session,
+                new,
+                expected,
+                change.volume if automatic else None,
+                refuse_reuse=refuse_reuse,
+            )
             number = done.chosen_lun if done.HasField("chosen_lun") else number
             reused = number in done.reused_luns
             return Recorded(

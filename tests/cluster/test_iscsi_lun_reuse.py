@@ -70,9 +70,9 @@ def test_explicit_lun_is_refused_to_old_sessions_until_they_identify_it(
         other.export_as_is("a")
         iscsi.stack.copygate("volume", "delete", "b")
         iscsi.stack.create_volume("b", "1G")
-        done = iscsi.command("export", "b", "--iqn", TARGET, "--lun", "2", "--json")
-        assert json.loads(done.stdout)["lun_reused"]
-        assert "warning" in done.stderr
+        words = "export", "b", "--iqn", TARGET, "--lun", "2"
+        assert "--force" in iscsi.command(*words, status=5).stderr
+        assert json.loads(iscsi.command(*words, "--force", "--json").stdout)["lun_reused"]
         assert not other.export_as_is("b")["lun_reused"]
         iscsi.command("take", "b")  # opens the LUN again
 

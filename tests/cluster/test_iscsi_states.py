@@ -106,7 +106,12 @@ def test_host_keeps_its_disk_unless_forced(stack, pair):
         assert refuses("a", gateway="g1")
         assert refuses("a", lun=7)
         assert refuses("a", block_size=4096)
-        assert not exports.create("a", lun=1, block_size=512).unconfirmed
+        assert refuses("a", read_only=True)
+        assert refuses("a", chap=("alice", "secret-of-alice"))
+        assert refuses("a", acl=["iqn.2026-11.test:new"])
+        stack.create_volume("joining", "4M")
+        assert refuses("joining", iqn=IQN, acl=["iqn.2026-11.test:new"])
+        assert exports.create("a", lun=1, block_size=512, acl=["iqn.2026-11.test:RAW"]).changed
         assert "--force" in first.command("unexport", "a", status=BusyError.exit_code).stderr
         assert write(host).status == scsi.GOOD
         with RawSession(other, IQN):
@@ -334,7 +339,7 @@ def test_renumbered_lun_is_served_when_the_command_returns(iscsi):
 
 def test_changed_acl_holds_on_a_remote_gateway_when_the_command_returns(stack, pair):
     for allowed, refused in ("xy", "yx"):
-        stack.copygate("iscsi", "export", "a", "--acl", f"iqn.2026-11.test:{allowed}")
+        stack.copygate("iscsi", "export", "a", "--acl", f"iqn.2026-11.test:{allowed}", "--force")
         for _, portal in pair:
             with pytest.raises(OSError):
                 RawSession(portal, IQN, initiator=f"iqn.2026-11.test:{refused}")
@@ -345,7 +350,7 @@ def test_gateway_that_does_not_confirm_is_named(stack, pair, monkeypatch):
     (first, _), (second, _) = pair
     monkeypatch.setattr(export_confirmation, "PATIENCE_S", 0)
     with stack.new_session() as session, hanging(second.daemon):
-        changed = Exports(session, first.folder).create("a", acl=["iqn.2026-11.test:x"])
+        changed = Exports(session, first.folder).create("a", acl=["iqn.2026-11.test:x"], force=True)
     assert export_confirmation.Unconfirmed("g2", running=True) in changed.unconfirmed
     second.daemon.stop()
     assert json.loads(first.command("unexport", "a", "--json").stdout)["unconfirmed"] == []

@@ -58,7 +58,7 @@ def test_linux_discovers_with_chap_uses_digests_and_spares_a_reused_lun(stack, t
 
         def reuse() -> None:
             gateway.command("unexport", "old", "--force")
-            gateway.export_as_is("new", "--iqn", target, "--lun", "2")
+            gateway.export_as_is("new", "--iqn", target, "--lun", "2", "--force")
 
         script = iscsi_guest.prelude(target) + GUEST.format(port=port, user=USER, secret=SECRET)
         output = vm.run_guest(script, tmp_path, actions={"reuse": reuse})

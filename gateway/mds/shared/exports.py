@@ -261,6 +261,12 @@ def put(txn: Transaction, caller: Caller, request: ex.PutExportRequest) -> ex.Pu
     lun_history.update(txn, history, record)
     lun_history.save(txn, record.iqn, history, revision)
     response.reused_luns.extend(n for n, uuid in earlier.items() if history[n] != uuid)
+    if request.refuse_reuse and response.reused_luns:
+        raise RefusalError(
+            ns.kFileOccupied,
+            f"another volume had LUN {response.reused_luns[0]} of {record.iqn}, and its hosts "
+            "could write to this one; omit --lun, or remove the old disk from them and use --force",
+        )
     response.revision = revision
     return response
 

@@ -56,7 +56,7 @@ def choose(history: History, record: iscsi_pb2.ExportRecord, new: iscsi_pb2.Expo
     raise RefusalError(
         ns.kParaError,
         f"other volumes have had every LUN of {record.iqn}; choose another target with --iqn, or "
-        "remove the old disk from all hosts and give its number with --lun",
+        "remove the old disk from all hosts and give its number with --lun and --force",
     )
 
 
