@@ -6,6 +6,7 @@ from pathlib import Path
 
 from gateway.api.volumes import Volumes
 from gateway.base.session import Session
+from gateway.fs.layout import ADDRESS_MAX
 from gateway.fs.report import volume_of
 from gateway.proto import fs_pb2 as pb
 from gateway.volumes import space
@@ -31,11 +32,14 @@ def identify(cluster: Session, system: pb.FileSystem) -> str:
 
 
 def free_bytes(cluster: Session, system: pb.FileSystem) -> int | None:
-    """None: not known. The system's `place` is not empty."""
+    """None: not known yet. A place that can never be measured has no limit."""
+    if not system.place:
+        return ADDRESS_MAX
     if system.data:
         disk = os.statvfs(Path(system.data, system.uuid))
         return disk.f_bavail * disk.f_frsize
-    return space.free_bytes(cluster, system.place.removeprefix("pool "))
+    free = space.free_bytes(cluster, pool := system.place.removeprefix("pool "))
+    return ADDRESS_MAX if free is None and space.capacity_bytes(cluster, pool) is None else free
 
 
 def lacking(cluster: Session, system: pb.FileSystem, times: int = 1) -> int:

@@ -40,7 +40,8 @@ def left(tree: Tree) -> int:
 
 @dataclass
 class _Place:
-    free: int = ADDRESS_MAX
+    free: int = 0
+    """Until it is measured, every write waits for its commit."""
     measured_s: float = -IDLE_S
     committed: deque[int] = field(default_factory=lambda: deque([0], LAG))
     """The bytes since each of the latest measurements."""
@@ -62,14 +63,14 @@ class Rooms:
         place = self._by_name[system.name] = self._places.setdefault(system.place, _Place())
         period_s = MEASURE_S if is_mounted else IDLE_S
         async with place.measuring:
-            if system.place and time.monotonic() >= place.measured_s + period_s:
+            if time.monotonic() >= place.measured_s + period_s:
                 place.measured_s = time.monotonic()
                 free = await asyncio.to_thread(places.free_bytes, self._cluster, system)
                 place.free = place.free if free is None else free
                 place.committed.append(0)
 
     async def prepare_mount(self, system: pb.FileSystem) -> None:
-        """A place that was never measured sets no limit. The periodic measurement logs failures."""
+        """Lets the first writes be buffered. The periodic measurement logs failures."""
         with contextlib.suppress(CopygateError, OSError):
             async with asyncio.timeout(MOUNT_WAIT_S):
                 await self.measure(system, is_mounted=True)
@@ -77,6 +78,6 @@ class Rooms:
     def limit(self, name: str, room: int, committed: Sequence[pb.Chunk]) -> int:
         """Counts a commit, and reduces `room` to what the file system's place can take."""
         if (place := self._by_name.get(name)) is None:
-            return room
+            return 0
         place.committed[-1] += sum(part.length for chunk in committed for part in chunk.slices)
         return max(0, min(room, place.free - MARGIN - sum(place.committed)))
