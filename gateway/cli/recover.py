@@ -16,18 +16,20 @@ lazy from gateway.setup.old_servers import plan as old_servers_plan
 
 @click.group(invoke_without_command=True, subcommand_metavar="[COMMAND [ARGS]...]")
 @pass_app
-def recover(app: App) -> None:
+def recover(app: App) -> int:
     """Find out what is lost, and recover from lost servers.
 
-    Without a command, this changes nothing: it says what is lost, and names the command. Run it as
-    root, on a server if one is left. For a disk or a single machine, see `copygate disk` and
-    `copygate machine`; for the rest, `copygate manual recovery`.
+    Without a command, this changes nothing: it says what is lost, and names the command. It exits
+    with status 1 if it reports a problem. Run it as root, on a server if one is left. For a disk or
+    a single machine, see `copygate disk` and `copygate machine`; for the rest, `copygate manual
+    recovery`.
     """
     if click.get_current_context().invoked_subcommand is not None:
-        return
+        return 0
     found = diagnose()
     lines = [*(f"problem: {one}" for one in found.problems), *(f"next: {s}" for s in found.next)]
     app.emit(found, lambda: click.echo("\n".join(lines) or "Nothing is lost."))
+    return 1 if found.problems else 0
 
 
 @recover.command()

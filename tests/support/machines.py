@@ -297,7 +297,11 @@ class Machine:
 
     def advice(self):
         """The steps of `copygate recover`, one on each line."""
-        return "\n".join(self.copygate("recover")["next"])
+        done = self.run("copygate --json recover", check=False)
+        assert done.stdout, done.stderr
+        found = json.loads(done.stdout)
+        assert done.returncode == bool(found["problems"]), done.stderr
+        return "\n".join(found["next"])
 
     def refusal(self, words, stdin=""):
         done = self.run(f"copygate {words}", stdin, check=False)

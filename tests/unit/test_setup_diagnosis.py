@@ -8,8 +8,10 @@ import pytest
 from support.advice import commands_in
 from support.setup_facts import member, remote
 
+from gateway.cli import main, recover
+from gateway.cli.app import App
 from gateway.setup import layout, state
-from gateway.setup.diagnosis import Found, of_member, of_new_machine
+from gateway.setup.diagnosis import Diagnosis, Found, of_member, of_new_machine
 from gateway.setup.model import Pending, Stage
 from gateway.setup.survey import Peers
 
@@ -38,6 +40,12 @@ def test_advice_without_a_metadata_server(found, commands):
 
 def test_no_server_is_given_up_while_the_own_services_are_stopped():
     assert advised(Found(peers=Peers(BOTH)), units=[layout.MDS]) == []
+
+
+@pytest.mark.parametrize("problems", [(), ("a disk is lost",)])
+def test_command_fails_while_it_reports_a_problem(monkeypatch, problems):
+    monkeypatch.setattr(recover, "diagnose", lambda: Diagnosis(problems))
+    assert main._run(["recover"], App()) == len(problems)
 
 
 def test_reinstalled_machine_is_told_all_its_disks():
