@@ -1,11 +1,12 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""What a metadata recovery can fail to determine about a volume, which it then holds.
+"""Why a volume is held: a metadata recovery could not determine something, or it may be outdated.
 
 The MDS and its clients share these texts. See docs/internals/decisions/0074-volume-descriptions.md.
 """
 
 from collections.abc import Collection
 
+FORCED, PROMOTED = "lost_writes", "promotion"
 UNKNOWN = {
     "name": "its name",
     "owner": "its owner",
@@ -17,8 +18,16 @@ UNKNOWN = {
     "snapshots": "its snapshots",
     "parent": "its parent",
     "data": "part of its data",
+    FORCED: "which of its acknowledged writes are lost",
+    PROMOTED: "what the second site has written since",
 }
 """The keys of FileInfo.held, in order."""
+
+
+def cause(unknown: Collection[str]) -> str:
+    """Continues "the volume is held after"."""
+    causes = {FORCED: "its copysets were forced", PROMOTED: "its replica was promoted"}
+    return " and ".join(dict.fromkeys(causes.get(key, "a metadata recovery") for key in unknown))
 
 
 def describe(unknown: Collection[str]) -> str:

@@ -62,9 +62,11 @@ class Volume:
     rewrite: str = ""
     """The operation that has yet to replace the volume's content; see gateway.unfinished."""
     held: tuple[str, ...] = ()
-    """What a metadata recovery could not determine; see gateway.held."""
+    """Why the volume is held; see gateway.held."""
     rewrite_source: str = ""
     """With `rewrite`: the snapshot or image that it copies, as it was named at the start."""
+    promoted_from: str = ""
+    """The snapshot of a replica from which it was cloned, also after a flatten or a move."""
 
     @property
     def is_read_only(self) -> bool:
@@ -104,6 +106,7 @@ class Volume:
             partial_rollback=rewrite_of(info) == ROLLBACK,
             rewrite=rewrite_of(info),
             held=tuple(info.held),
+            promoted_from=info.promotedFrom,
             rewrite_source=info.rewrite.source,
             block_size=info.logicalBlockSize,
             may_be_torn=info.mayBeTorn,

@@ -163,7 +163,7 @@ def recorded_reason(state: State, path: str, info: ns.FileInfo, operation: Opera
         return unfinished.explain(path, creating)
     if state is State.HELD and info.held:
         volume = path.rpartition("@")[0] if info.fileType == ns.INODE_SNAPSHOT_PAGEFILE else path
-        return f"{volume} is held after a metadata recovery; {held.remedy(volume, info.held)}"
+        return f"{volume} is held after {held.cause(info.held)}; {held.remedy(volume, info.held)}"
     if state is State.FILE_SYSTEM_DATA:
         return explain_file_system_data(path, info.length)
     return unfinished.explain_rewrite(path, info) if state is State.REWRITING else ""

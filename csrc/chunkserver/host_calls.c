@@ -6,6 +6,8 @@
 #include <string.h>
 
 #include "base/bytes.h"
+#include "chunkserver/chunks/local_share.h"
+#include "chunkserver/copyset/state.h"
 #include "chunkserver/service/epoch_raise.h"
 #include "chunkserver/state.h"
 
@@ -82,8 +84,20 @@ struct raised_epochs {
     uint32_t count;
 };
 
+// For cg_copyset_fences. Without memory, an epoch counts only when it is in the log.
+static void note_epoch(struct cg_store *store, const struct cg_epoch *epoch) {
+    bool is_new = epoch->epoch > cg_epoch_get(&store->told, epoch->file_id);
+    if (is_new && cg_epoch_raise(&store->told, epoch->file_id, epoch->epoch) == 0 &&
+        store->share != NULL) {
+        cg_local_share_epoch_raised(store->share);
+    }
+}
+
 static void raise_epochs(struct cg_host_call *call) {
     const struct raised_epochs *raised = call->with;
+    for (uint32_t i = 0; i < raised->count; i++) {
+        note_epoch(call->server->store, &raised->epochs[i]);
+    }
     cg_epoch_raise_all(call->server->store, call->server->reactor, raised->epochs, raised->count,
                        epoch_raised, call);
 }

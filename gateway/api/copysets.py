@@ -143,7 +143,7 @@ class Loss:
     missing_entries: int | None
     """Log entries that the survivor is known to lack. None: not known."""
     volumes: tuple[str, ...] = ()
-    """Without a current survivor: the volumes that can lose data, with their snapshots."""
+    """The volumes that can lose data, with their snapshots. With a survivor, they are held."""
     outdated_since: str | None = field(default=None, metadata=OMIT_IF_NONE)
     """When the lost replica began to continue without the survivor, in ISO 8601."""
 
@@ -361,7 +361,7 @@ class Copysets:
             since = iso_time(reply.outdated_s)
             loss = Loss(f"{pool}-{number}", reply.survivor, tuple(reply.lost), missing, (), since)
             found[pool << 32 | number] = loss
-        if gone := [g for g, loss in found.items() if not loss.survivor or loss.outdated_since]:
+        if gone := [*found]:
             volumes = self._session.call(cl.ListLossesRequest(copysets=gone)).volumes
             for position, group in enumerate(gone):
                 paths = tuple(one.path for one in volumes if position in one.copysets)
@@ -384,6 +384,7 @@ class Copysets:
 
         This can lose acknowledged writes; see losses(). All copysets are checked before the first
         one is forced. Raises BusyError if a loss is not among `if_losses`, which the caller saw.
+        The volumes that may lack writes are fenced, and held until `volumes.accept()`.
 
         A copyset without an online replica is given up, so that IO to its chunks fails for good.
         That needs `give_up`, unless all its chunkservers are retired and were replaced.

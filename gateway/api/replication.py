@@ -131,8 +131,8 @@ class Replication:
         earlier rules retained stay. `rate` limits the bytes read per second, and progress is
         reported in percent. After a failure or cancellation, the next call resumes the transfer.
 
-        `notice` gets a warning if one site still exports a volume that the other has promoted under
-        the same name, and exports or sends back.
+        If the destination has promoted the replica under the same name, this holds the volume and
+        raises BusyError. Sending a promoted volume back holds the original if that is exported.
 
         The first call creates the replica in `pool` of the destination. The default is a pool with
         at least as many replicas as the volume has, preferably of the same name. If there is none,

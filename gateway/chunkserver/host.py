@@ -490,6 +490,10 @@ class Host:
         ):
             self._assignment_revision = response.assignment_revision
             self._changed.set()  # others wait for what was made
+        if any(step.kind == step.FORCE for step in response.steps):
+            # A survivor must refuse the clients of the held volumes from its first request on.
+            epochs = [(item.file_id, item.epoch) for item in response.epochs]
+            await Epochs(self._engine).hear(epochs, response.epoch_revision)
         if response.steps:
             await asyncio.to_thread(self._replicas.change, response.steps)
 

@@ -183,7 +183,8 @@ def force(
     Use this command only if the other replicas are permanently lost. A copyset that has lost the
     majority of its replicas stops, because the remaining replica may lack writes that the lost
     replicas acknowledged. This command accepts that loss and makes the remaining replica the only
-    member. New replicas are then copied from it.
+    member. New replicas are then copied from it. The command names the volumes that may lack
+    writes, fences their clients, and holds the volumes until you run `copygate volume accept`.
 
     A copyset that has no replica left is given up. The command names the volumes that lose data,
     and IO to their lost ranges fails from then on, also in snapshots. This needs --give-up, unless
@@ -199,7 +200,7 @@ def force(
     volumes = sorted({path for loss in losses for path in loss.volumes})
     damaged = {path for loss in losses if not loss.survivor for path in loss.volumes}
     lines += (
-        f"{path} loses data" if path in damaged else f"{path} loses what was written since then"
+        f"{path} loses data" if path in damaged else f"{path} may lack writes, and will be held"
         for path in volumes
     )
     if dry_run or not losses:
@@ -220,6 +221,8 @@ def _show_forced(losses: Sequence[api.Loss]) -> None:
     if forced := sum(1 for loss in losses if loss.survivor):
         click.echo(f"{forced} copysets continue with one replica until new replicas are created")
         click.echo("see: copygate copyset list")
+    if any(loss.survivor and loss.volumes for loss in losses):
+        click.echo("stop the held volumes' clients, then run: copygate volume accept VOLUME")
     if forced < len(losses):
         click.echo(f"{len(losses) - forced} copysets were given up; see: copygate status")
 

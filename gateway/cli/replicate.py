@@ -188,8 +188,10 @@ def promote(app: App, volume: str, new: str | None, pool: str | None = None) -> 
     """Create a volume from the latest replicated snapshot.
 
     The new volume is a clone of the latest snapshot of VOLUME that another cluster has sent, and is
-    available immediately. To use an older snapshot, run `copygate clone`. The replica stays and
-    continues to receive snapshots, so you can test a promotion at any time.
+    available immediately. To use an older snapshot, run `copygate clone`.
+
+    To rehearse, give NEW-VOLUME. Under the original name, the next transfer from the other cluster
+    fails, and holds the original volume there.
     """
     made = Replication(app).promote(volume, new, pool=pool)
     if made.suspect:

@@ -21,7 +21,6 @@ lazy from gateway.health.status import Daemon, FileService, Status
 lazy from gateway.health.switch_off import Survey
 lazy from gateway.proto.export_pb2 import GatewayReport
 lazy from gateway.setup import state
-lazy from gateway.setup import summary as setup_summary
 lazy from gateway.setup.state import Local
 lazy from gateway.volumes.attributes import FS_DEFAULT
 
@@ -75,12 +74,9 @@ def _local_setup() -> Local | None:
 
 
 def _with_setup(found: Status) -> Status:
-    """The MDS knows neither which servers were given up, nor that the cluster was rebuilt."""
+    """The MDS does not know that the cluster was rebuilt."""
     local = _local_setup()
-    if not (local and local.machine and local.cluster):
-        return found
-    found = setup_summary.with_former_servers(found, local.cluster)
-    if not local.cluster.server(local.machine):
+    if not (local and local.machine and local.cluster and local.cluster.server(local.machine)):
         return found
     if local.machine.rebuilds != found.cluster or "backup" in local.cluster.secrets.settings:
         return found

@@ -369,8 +369,9 @@ def accept(app: App, name: str | None, all_held: bool, take_over: bool) -> None:
     volume cannot be used. This command makes it usable as it is. Its file system may be damaged.
     To get a consistent volume instead, repeat the operation or roll back to a snapshot.
 
-    `copygate mds recover` holds each volume of which it cannot determine everything, and `copygate
-    volume info` shows what is unknown. Check the volume's name, size and exports first.
+    A volume is held if `copygate mds recover` cannot determine everything about it, if `copygate
+    copyset force` may have lost its writes, or if a second site has promoted its replica. `copygate
+    volume info` shows what is unknown. Check that, and stop the volume's clients first.
     """
     if all_held == (name is not None):
         raise click.UsageError("specify either NAME or --all")

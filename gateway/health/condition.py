@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Literal
 
+from gateway import held
 from gateway.health.paths import ACTIVE, REPORTS, SHARES, STANDBY, STRANDS
 from gateway.proto.conditions_pb2 import JobRecord, LunFacts, VolumeFacts
 from gateway.unfinished import LAZY_RESTORE, RECOVERY, REPLICATION
@@ -142,8 +143,8 @@ def assess(facts: VolumeFacts) -> Condition:
         what = f"volume {facts.volume} cannot be written: its Ceph pool is full"
         hint = "free space in Ceph, or raise the pool's quota; see: ceph df detail"
         problems.append(VolumeProblem(CEPH_FULL, what, hint, serious=True))
-    for lun in facts.luns:
-        problems += of_lun(lun)
+    for lun in facts.luns:  # no gateway can take a held volume
+        problems += (replace(p, hint=facts.remedy) if facts.held else p for p in of_lun(lun))
     for job in facts.jobs:
         problems += _of_job(facts.volume, job, facts.now_s)
     redundancy = _redundancy(facts)
@@ -234,7 +235,7 @@ def _of_rewrite(facts: VolumeFacts) -> Iterator[VolumeProblem]:
     if not facts.rewrite or facts.has_writer:
         return
     if facts.rewrite == RECOVERY:
-        what = f"volume {facts.volume} is held after a metadata recovery"
+        what = f"volume {facts.volume} is held after {held.cause(facts.held or ['changes'])}"
         yield VolumeProblem("held", what, facts.remedy, serious=True)
     elif facts.rewrite == REPLICATION:  # only the replica's snapshots are used, and they are intact
         what = f"the last transfer to the replica {facts.volume} was interrupted"

@@ -144,7 +144,8 @@ def _of_pool(pool: Pool, down: Sequence[Outage]) -> Iterator[Problem]:
             f"pool {pool.name} has no copysets and cannot be written",
             f"start the chunkservers of pool {pool.name}",
         )
-    for what, hint, key in pairs.faults(pool):
+    given_up = {one.server for one in outages.disks_of(down) if one.given_up}
+    for what, hint, key in pairs.faults(pool, given_up):
         yield Problem(what, hint, key=key)
     if pool.missing_replicas:
         yield Problem(

@@ -280,6 +280,7 @@ def _chunkserver(
         transport=_transport(server),
         mount_point=server.disk.mount_point or None,
         devices=devices.describe(server.disk),
+        given_up=server.given_up or None,
     )
 
 

@@ -58,7 +58,8 @@ def find(status: Status) -> list[Outage]:
             continue
         is_dead = alive.isdisjoint({name, *(host_of(one.address) for one in own if one.address)})
         outage = Outage(name, tuple(own), is_dead, tuple(others[name]) if is_dead else ())
-        if len(own) > 1 or (is_dead and (not outage.has_one_service or setup_path(status, own))):
+        is_whole = len(own) > 1 or any(one.given_up for one in own)
+        if is_whole or (is_dead and (not outage.has_one_service or setup_path(status, own))):
             found.append(outage)
     return found
 
@@ -83,6 +84,11 @@ def setup_path(status: Status, disks: Sequence[Chunkserver]) -> str | None:
 
 def remedy(status: Status, outage: Outage) -> str:
     name = outage.machine
+    if fates := {one.given_up for one in outage.disks if one.given_up}:
+        then = replacement(status, outage)
+        if "disk" in fates:
+            then = f"when new machines have joined: copygate retire {outage.disks[0].id} --wait"
+        return f"keep {name} turned off, because the cluster has continued without it; {then}"
     if not outage.is_dead:
         return f"start the chunkservers of machine {name}; if they run, check their logs"
     start = f"start machine {name}, or check its network and services; if it is lost for good,"

@@ -2,7 +2,7 @@
 """The state of pools in which one of two replicas can continue, and of their witness. Pure."""
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 
 from gateway.health.scrub import iso_time
 from gateway.health.status import Chunkserver, EtcdMember, Pool, SoleCopy, Status
@@ -45,7 +45,7 @@ def shown(moment: str) -> str:
     return f"{moment[:16].replace('T', ' ')} UTC"
 
 
-def faults(pool: Pool) -> Iterator[tuple[str, str | None, str]]:
+def faults(pool: Pool, given_up: Collection[str]) -> Iterator[tuple[str, str | None, str]]:
     """Yields each fault with its remedy and its key."""
     for one in pool.sole_copies:
         some = f"{one.copysets} of {pool.copysets} copysets"
@@ -60,7 +60,11 @@ def faults(pool: Pool) -> Iterator[tuple[str, str | None, str]]:
             what = f"{lacking} lacks {writes} to {some}; only {one.machine} has them"
         else:
             what = f"the only copy of {some} is offline, on {one.machine}"
-        hint = None if one.online else f"start the chunkservers of {one.machine}"
+        hint = (
+            None
+            if one.online or one.machine in given_up
+            else f"start the chunkservers of {one.machine}"
+        )
         yield what, hint, f"sole copy of {pool.name} on {one.machine}"
     if pool.needing_both:
         yield (

@@ -105,6 +105,9 @@ class Chunkserver:
     mount_point: str | None = None
     devices: tuple[Device, ...] = ()
     """Several for software RAID or LVM, and none before the machine's first report."""
+    given_up: str | None = field(default=None, metadata=OMIT_IF_NONE)
+    """With "machine", the cluster has continued without its machine, which must stay off. With
+    "disk", it has also given up this disk's data."""
 
     @property
     def place(self) -> str:

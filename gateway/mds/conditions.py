@@ -267,6 +267,7 @@ class _Gatherer:
         if operation := rewrite_of(info):  # a recovery also holds the snapshots of a volume
             volume = path.rpartition("@")[0] if tree.is_snapshot(info) else path
             facts.rewrite, facts.remedy = operation, self._remedy(volume, info)
+            facts.held.extend(info.held)
         if tree.is_snapshot(info):
             facts.luns.extend(lun for lun in luns if lun.volume == path)
             return facts

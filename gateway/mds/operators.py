@@ -11,9 +11,11 @@ from gateway.mds import devices, failed_units, status
 from gateway.mds.conditions import Conditions
 from gateway.mds.copysets import changes, chunkservers, copysets, moves, recovery, topology
 from gateway.mds.copysets.destinations import Destinations
+from gateway.mds.copysets.liveness import CopysetKey
 from gateway.mds.doors.context import Context
 from gateway.mds.schedulers import balance_report, settings
 from gateway.mds.schedulers.scheduler import ALL_LEADERS, Scheduler
+from gateway.mds.security import setup_records
 from gateway.mds.shared.groups import Groups
 from gateway.mds.store import Space, Transaction, seal
 from gateway.mds.store.refusal import ClusterRefusalError
@@ -53,6 +55,9 @@ class Operators:
         self._groups = groups
         self._conditions = conditions
         self._since = status.Since()
+        self._searched: tuple[set[CopysetKey], losses.Owners] | None = None
+        """For `_owners`, until a segment changes."""
+        context.store.listen(Space.SEGMENTS, self._segments_changed)
 
     def handlers(self) -> dict[str, Handler]:
         """By their names."""
@@ -134,6 +139,7 @@ class Operators:
                 response.restores.extend(restores.incomplete(txn))
             response.failed_units.extend(failed_units.current(txn, clock.date_us // 1_000_000))
             devices.add_to(txn, response, clock.date_us // 1_000_000)
+            setup_records.mark_given_up(txn, response)
             damaged = context.store.damage.current(txn)
             response.damaged_records.extend(seal.describe(*record) for record in damaged)
             missed = dict(islice(self._groups.missed.items(), MISSED_TOLD))
@@ -248,6 +254,8 @@ class Operators:
                 "the metadata server has just started and does not know yet which chunkservers "
                 f"are offline; try again in {-(-unknown_ms // 1000)} s",
             )
+        key = (request.logical_pool_id, request.copyset_id)
+        owners = {} if request.look else await self._owners(key)
         reporting, now_us = context.reporting(), context.now_us()
 
         def transaction(txn: Transaction) -> cl.ForceCopysetResponse:
@@ -255,6 +263,8 @@ class Operators:
             response = recovery.force(txn, servers, context.liveness, request, now_us)
             if not request.look and (response.survivor or not response.lost):
                 snapshots.suspect_all(txn)
+            if response.survivor:
+                losses.hold_forced(txn, owners, key)
             return response
 
         response = await context.run(transaction)
@@ -263,7 +273,7 @@ class Operators:
             log.warning("the data of copyset %s was given up, as requested by %s", name, peer)
         elif not request.look:
             if context.table.pools[request.logical_pool_id].has_grants:
-                context.liveness.forget_term((request.logical_pool_id, request.copyset_id))
+                context.liveness.forget_term(key)
             log.warning(
                 "copyset %d-%d continues with only chunkserver %d, as requested by %s; lost "
                 "chunkservers: %s",
@@ -274,6 +284,25 @@ class Operators:
                 list(response.lost),
             )
         return Reply(response)
+
+    async def _owners(self, key: CopysetKey) -> losses.Owners:
+        """Includes the volumes in this copyset. A command forces many, and a search reads all
+        segments, so one search covers every copyset that has no leader."""
+        if self._searched is not None and key in self._searched[0]:
+            return self._searched[1]
+        context = self._context
+        every = await context.run(
+            lambda _: {copysets.place(k) for pool in context.table.voters.values() for k in pool}
+        )
+        keys = {key, *(every - context.liveness.leaders(context.now_ms()).keys())}
+        begun = self._searched = (set(), {})
+        found = await losses.owners(context.store, keys)
+        if self._searched is begun:
+            self._searched = keys, found
+        return found
+
+    def _segments_changed(self, _: object) -> None:
+        self._searched = None
 
     async def _list_losses(self, request: Any, _: bytes, peer: Peer) -> Reply:
         store = self._context.store

@@ -50,8 +50,7 @@ def diagnose() -> Diagnosis:
     facts = observe(Request())
     if facts.remote is not None:
         with contextlib.suppress(UnavailableError), state.session(local.servers, "machine") as mds:
-            status = summary.with_former_servers(health.status(mds), facts.remote.cluster)
-            return of_member(facts, machine, facts.remote.cluster, Found(status))
+            return of_member(facts, machine, facts.remote.cluster, Found(health.status(mds)))
     peers = survey.peers([one for one in cluster.servers if one.uid != machine.uid])
     found = Found(None, peers, addresses.has_link(machine.address), repair.has_log())
     return of_member(facts, machine, cluster, found)

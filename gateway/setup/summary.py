@@ -2,9 +2,8 @@
 """Says which failures a cluster survives. Pure."""
 
 from collections.abc import Iterator
-from dataclasses import replace
 
-from gateway.health import outages, single_paths
+from gateway.health import single_paths
 from gateway.health.status import Status
 from gateway.setup.model import SERVERS, Cluster
 
@@ -26,17 +25,6 @@ def _of_exports(status: Status) -> Iterator[tuple[str, str]]:
     yield from single_paths.warnings(status.single_path_exports)
     problems = (problem for one in status.volume_conditions for problem in one.condition.problems)
     yield from ((one.what, one.hint) for one in problems if one.code == "path_lost")
-
-
-def with_former_servers(status: Status, cluster: Cluster) -> Status:
-    """The MDS takes a server that was given up for one that is down, and advises starting it."""
-    better = {
-        outages.remedy(status, one): f"keep {one.machine} turned off, because the cluster has "
-        f"continued without it; {outages.replacement(status, one)}"
-        for one in outages.find(status)
-        if one.is_dead and one.machine in cluster.awaited
-    }
-    return replace(status, next=tuple(better.get(step, step) for step in status.next))
 
 
 def missing_servers(cluster: Cluster, status: Status) -> Iterator[str]:

@@ -34,7 +34,8 @@ from gateway.errors import (
     InvalidArgumentError,
     NotFoundError,
 )
-from gateway.proto.cluster_pb2 import SetBlockSizeRequest
+from gateway.held import PROMOTED
+from gateway.proto.cluster_pb2 import MarkRollbackRequest, SetBlockSizeRequest
 from gateway.transfer.steps import Step, Steps
 from gateway.unfinished import PART, REPLICAS, REPLICATION
 from gateway.volume_rules import Operation
@@ -143,8 +144,8 @@ class Transfer:
 
     def run(self, report: Callable[[int], None]) -> Sent:
         """Sends the volume's current state, after completing an interrupted copy. Raises BusyError
-        if another transfer is running."""
-        self._warn_if_superseded()
+        if another transfer is running, or if the destination has promoted the replica."""
+        self._hold_if_superseded()
         self._prepare()
         # The open replica keeps other transfers away from the snapshots in both clusters.
         with self._open_replica() as replica:
@@ -156,24 +157,32 @@ class Transfer:
         copied, deleted = first.copied + sent.copied, first.deleted + sent.deleted
         return replace(sent, copied=copied, resumed=True, deleted=deleted)
 
-    def _warn_if_superseded(self) -> None:
-        """Warns if a site still exports a volume that the other site's seems to have replaced.
-
-        The promoted volume may be a rehearsal, so only an administrator can decide to unexport.
-        """
+    def _hold_if_superseded(self) -> None:
+        """Holds the volume that a promotion under its name has replaced. Raises BusyError if that
+        is the one to be sent."""
         source, target, path = self._source.session, self._target.session, self._path
-        if _was_promoted(source, target, path):
-            old, where = target, "destination"
-        elif _was_promoted(target, source, path) and permission.exporter(target, path):
-            old, where = source, "source"
-        else:
-            return
-        if self._notice is not None and permission.exporter(old, path):
-            self._notice(
-                f"the {where} cluster still exports {path}, although the other one has promoted "
-                f"it; unless that is a rehearsal, its hosts get old data until you run "
-                f"`copygate iscsi unexport {path}` there"
+        if promotion := _promotion(target, source, path):
+            error = BusyError(
+                "the destination has promoted the replica, so this volume is outdated",
+                context={"volume": path},
+                hint="stop replicating it, and see Failback in `copygate manual replication`; "
+                "after a rehearsal, rename the promoted volume there, and run here: "
+                f"copygate volume accept {path}",
             )
+            try:
+                _hold(source, path, promotion)
+            except CopygateError as cause:
+                error.context["cannot hold it"] = cause.message
+            raise error
+        # A failback. Without an export, the manual's steps have taken the old volume out of use.
+        if (promotion := _promotion(source, target, path)) and permission.exporter(target, path):
+            try:
+                _hold(target, path, promotion)
+            finally:
+                self._monitor.notify(
+                    f"the destination still exports the outdated {path}; run there: "
+                    f"copygate iscsi unexport {path}"
+                )
 
     def _send(self, replica: Volume, report: Callable[[int], None]) -> Sent:
         base = self._prepare()
@@ -417,16 +426,23 @@ def _take(session: Session, path: str, monitor: Monitor) -> Snapshot:
         raise
 
 
-def _was_promoted(new: Session, old: Session, path: str) -> bool:
-    """Whether the volume in cluster `new` was promoted from the one with its path in `old`."""
+def _promotion(new: Session, old: Session, path: str) -> str:
+    """The state from which cluster `new` has promoted the volume of `old` under its name, or ""."""
     volume = namespace.find(new, path)
-    replica, _, state = (volume.parent if volume is not None else "").rpartition(MARK)
-    if replica != replica_path(path):
-        return False
-    try:
-        return state in states(old, path)
-    except AccessError, NotFoundError:
-        return False
+    origin = (volume.promoted_from or volume.parent) if volume is not None else ""
+    replica, _, state = origin.rpartition(MARK)
+    with contextlib.suppress(AccessError, NotFoundError):
+        if replica == replica_path(path) and state in states(old, path):
+            return state
+    return ""
+
+
+def _hold(session: Session, path: str, promotion: str) -> None:
+    """An earlier MDS, which would take this for the end of a rewrite, refuses the epoch."""
+    request = MarkRollbackRequest(
+        fileName=path, epoch=2**64 - 1, source=promotion, incomplete=False, operation=PROMOTED
+    )
+    session.call(request)
 
 
 def _has(session: Session, snapshot: str) -> bool:

@@ -183,7 +183,7 @@ def test_failback_keeps_the_block_size_and_refuses_the_old_export(sites, monkeyp
     copygate.Replication(there.session).promote("a")
     assert exported_block_size(there, "a") == 4096
 
-    copygate.Clones(there.session).flatten("a")  # the transfer cannot tell where it came from
+    copygate.Clones(there.session).flatten("a")
     replicate(there, here)
     volumes, replication = copygate.Volumes(here.session), copygate.Replication(here.session)
     volumes.rename("a", "old")
@@ -192,6 +192,7 @@ def test_failback_keeps_the_block_size_and_refuses_the_old_export(sites, monkeyp
         replication.promote("a")
     replication.promote("a", "rehearsal")
     here.copygate("iscsi", "unexport", "older")
+    assert volumes.accept("older")
     here.copygate("iscsi", "export", "older", "--iqn", f"{PREFIX}:salvage")
     replication.promote("a")
     assert exported_block_size(here, "a") == 4096

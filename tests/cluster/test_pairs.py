@@ -93,8 +93,10 @@ def test_no_write_is_lost_until_an_administrator_accepts_it(site):
     def force():
         return stack.copygate("copyset", "force", "--all", "--dry-run", status=None).stdout
 
-    assert "/disk loses what was written since then" in wait_until(force, "the loss", interval=1)
+    assert "/disk may lack writes" in wait_until(force, "the loss", interval=1)
     stack.copygate("copyset", "force", "--all", "--yes")
+    assert run("qemu-io", "-f", "raw", "-c", "read 0 4k", uri, status=None).returncode
+    stack.copygate("volume", "accept", "disk")
     qemu_io(uri, *each_chunk("read", 2), *each_chunk("write", 4))
     site.boot("node2")  # its replicas could commit alone
     qemu_io(uri, *each_chunk("read", 4))

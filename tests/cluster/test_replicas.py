@@ -325,13 +325,16 @@ def test_the_last_replica_of_three_goes_on_when_told_to(
     [forced] = follow_advice(stack, "copyset force --all", "--yes", "--json")
     [first, second] = json.loads(forced.stdout)
     assert first["survivor"] == second["survivor"] == 1
-    assert first["lost"] == [2, 3]
+    assert (first["lost"], first["volumes"]) == ([2, 3], ["/disk"])
+    assert "/disk is held after its copysets were forced" in stack.copygate("status").stdout
+    follow_advice(stack, "volume accept /disk")
     for number in (1, 2):
         stack.chunkservers[number].start()
     for copyset in ("1-1", "1-2"):
         wait_until(lambda c=copyset: _members(stack, c) == {1, 4, 5}, "new replicas")
     assert len(follow_advice(stack, "--forget")) == 2
     await_health(stack)
+    writer.switch(stack.gateway("disk").uri)
     writer.resume()
     _goes_on(writer)
     writer.verify()

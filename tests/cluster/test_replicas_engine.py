@@ -8,12 +8,14 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
+from support.chunk_caller import Caller
 from support.descriptors import any_readable
 from support.waiting import wait_until
 
 from gateway.chunkserver.engine import Chunkserver
 from gateway.chunkserver.engine_api import Copyset, Member
 from gateway.errors import InvalidArgumentError
+from gateway.proto import chunk_pb2
 
 pytestmark = pytest.mark.timeout(60)
 
@@ -101,6 +103,16 @@ def test_leadership_is_handed_over_and_told_by_the_event_descriptor(trio: Trio) 
         trio.servers[target - 1].transfer(POOL, COPYSET, 99)
     with pytest.raises(OSError, check=lambda error: error.errno == errno.ENOENT):
         trio.servers[target - 1].transfer(POOL, 99, lead)
+
+
+def test_epoch_fences_before_a_copyset_without_a_leader_can_commit_it(trio: Trio) -> None:
+    survivor = trio.servers[3]
+    survivor.add_copyset(POOL, 1, member=4, founders=[4, 5, 6])
+    with pytest.raises(BlockingIOError):
+        survivor.raise_epochs([(9, 2)])
+    with Caller(survivor.address) as client:
+        reply = client.chunk("ReadChunk", chunkId=1, fileId=9, strictEpoch=True, epoch=1)
+    assert reply.status == chunk_pb2.CHUNK_OP_STATUS_EPOCH_TOO_OLD
 
 
 def _until_taken(call: Callable[[], None]) -> None:

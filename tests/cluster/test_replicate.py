@@ -175,7 +175,7 @@ def _deleting(site: Site, volume: str) -> int:
 def test_a_lost_site_comes_back_with_what_changed(sites: tuple[Site, Site]) -> None:
     here, there = sites
     here.change(1, 60)
-    here.run("replicate", "vol1", "--to", there.mds)
+    sent = here.ask("replicate", "vol1", "--to", there.mds)
     before = bytes(here.content)
     here.change(2, 5)  # is lost with the site, or stays there alone
     there.run("promote", "vol1")
@@ -183,14 +183,15 @@ def test_a_lost_site_comes_back_with_what_changed(sites: tuple[Site, Site]) -> N
     there.content[:] = before
     there.change(3, 5)
     # The site is back, and both have been written: nothing is mixed.
-    told = here.run("replicate", "vol1", "--to", there.mds)
-    assert "are not replicated back automatically" in told.stderr
+    assert "outdated" in here.run("replicate", "vol1", "--to", there.mds, status=5).stderr
+    assert there.ask("replicas")[0]["last"].endswith(sent["state"])
     assert same(there.read("vol1"), there.content)
     back = there.ask("replicate", "vol1", "--to", here.mds)
     assert back["copied"] <= 5 * 300 * 4096
     here.run("promote", "vol1", status=4)
     here.run("volume", "rename", "vol1", "vol1-old")
     here.run("volume", "forget-jobs", "vol1-old")
+    here.run("volume", "accept", "vol1-old")
     here.run("promote", "vol1")
     assert same(here.read("vol1"), there.content)
     assert same(here.read("vol1-old"), here.content)

@@ -140,20 +140,32 @@ def test_lost_site_serves_nothing_if_it_returns_by_the_manual(sites: tuple[Site,
     fail_back(first, second)
 
 
-@pytest.mark.parametrize("direction", ["forward", "back"])
-def test_transfer_warns_while_both_sites_export_the_volume(
-    sites: tuple[Site, Site], direction: str
-) -> None:
+def test_first_site_stops_serving_when_it_learns_of_the_promotion(sites: tuple[Site, Site]) -> None:
     first, second = sites
     second.run("promote vol1 test1")
-    second.export("test1")
-    assert "unexport" not in first.replicate(second)
+    first.replicate(second)
+    assert first.read() == b"old"
     fail_over(second)
-    source, target = (first, second) if direction == "forward" else (second, first)
-    assert "unexport /vol1" in source.replicate(target)
-    assert (first.read(), second.read()) == (b"old", b"new")  # it may be a rehearsal
+    assert "has promoted" in first.replicate(second, status=5)
+    wait_until(lambda: first.read() is None, "the gateway stops")
+    assert "its replica was promoted" in first.run("status --check", status=1).stdout
     first.run("iscsi unexport vol1")
-    assert "unexport" not in source.replicate(target)
+    fail_back(first, second)
+    first.run("volume accept vol1-old")
+    first.run("status --check")
+
+
+def test_failback_holds_an_exported_original_and_accept_lasts(sites: tuple[Site, Site]) -> None:
+    first, second = sites
+    second.run("promote vol1")
+    second.run("flatten vol1")
+    assert "unexport /vol1" in second.replicate(first)
+    wait_until(lambda: first.read() is None, "the gateway stops")
+    first.run("volume accept vol1")  # it was a rehearsal
+    first.replicate(second, status=5)
+    wait_until(lambda: first.read() == b"old", "the gateway serves again", interval=0.5)
+    second.run("volume rename vol1 test1")
+    first.replicate(second)
 
 
 def test_replica_is_not_both_exported_and_overwritten(sites: tuple[Site, Site]) -> None:

@@ -121,6 +121,8 @@ def lose_two_servers(survivor, lost, load):
     assert "--yes" in survivor.refusal(give_up)
     assert step_by_step(survivor, f"{give_up} --yes") > 5
     assert not survivor.copygate(give_up)["changed"]
+    assert "volume accept" in survivor.advice()
+    assert {"/guest", "/vol1"} <= {one["path"] for one in survivor.copygate("volume accept --all")}
     load.check()
     guest(survivor, "read", 2)
     survivor.run(f"qemu-io -f raw -r -c 'read -P 9 1G {BULK}' {URI}")

@@ -85,6 +85,7 @@ def test_servers_that_were_only_unreachable_get_their_data_back(network, return_
         assert wrong.returncode != 0
         assert "only unreachable" in wrong.stdout
         assert answer(one, give_up, "node3 node2").returncode == 0
+        one.copygate("volume accept --all")
         guest(one, "read", 1)
         guest(one, "write", 3)
         guest(two, "write", 4, first=512)

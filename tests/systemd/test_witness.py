@@ -168,4 +168,6 @@ def test_outdated_machine_is_the_last_server(network):
         two.run("systemctl start --no-block --all 'copygate-chunkserver@*'")
         assert "/vol2" in "".join(two.copygate("recover last-server --dry-run")["losses"])
         two.copygate("recover last-server --yes")
+        assert not two.succeeds(io.format("read -P 1"))
+        two.copygate("volume accept vol2")
         two.run(io.format("read -P 1"))

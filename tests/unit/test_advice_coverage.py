@@ -108,6 +108,7 @@ NOT_RUN = {
     "pairs.witness_fault: machine replace {} --witness": "tests/systemd runs it on a new machine",
     "outages.replacement: machine token": "it needs a server from setup, as in tests/systemd",
     "outages.replacement: machine replace {} --disk {}": "it runs on a new machine",
+    "outages.remedy: retire {} --wait": "it needs more than three machines from setup",
     "status._with_setup: setup --backup-target TARGET": "it needs a rebuilt cluster",
     "age.why: mds recover": "it is the alternative to starting the chunkservers that it names",
     "age.tell: mds recover": "tests/unit/mds/test_mds_recover_absent.py has this state",

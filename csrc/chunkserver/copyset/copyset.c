@@ -83,6 +83,11 @@ uint64_t cg_copyset_epoch(const struct cg_copyset *copyset, uint64_t file_id) {
     return cg_epoch_get(&copyset->epochs, file_id);
 }
 
+bool cg_copyset_fences(const struct cg_copyset *copyset, uint64_t file_id, uint64_t epoch) {
+    return epoch < cg_copyset_epoch(copyset, file_id) ||
+           epoch < cg_epoch_get(&copyset->store->told, file_id);
+}
+
 bool cg_copyset_leads(const struct cg_copyset *copyset) {
     return copyset->term_led != 0;
 }

@@ -140,6 +140,10 @@ uint64_t cg_copyset_applied(const struct cg_copyset *copyset);
 // As far as has been applied, or is about to be: windows and epochs are as of it.
 uint64_t cg_copyset_delivered(const struct cg_copyset *copyset);
 uint64_t cg_copyset_epoch(const struct cg_copyset *copyset, uint64_t file_id);
+
+// Whether a request with this epoch is refused. An epoch from the MDS counts before it is in the
+// log, because a copyset without a leader commits it only after the requests that wait there.
+bool cg_copyset_fences(const struct cg_copyset *copyset, uint64_t file_id, uint64_t epoch);
 // This replica leads and is ready for mutations.
 bool cg_copyset_leads(const struct cg_copyset *copyset);
 // The leader's member id, be it this replica's; 0 if it is not known.

@@ -38,7 +38,8 @@ struct cg_store {
     struct cg_list copyset_bucket[CG_COPYSET_BUCKETS];
     uint64_t *gone; // groups of removed replicas, of which the log may hold records
     uint32_t gone_count;
-    struct cg_list removals; // store/copyset_remove.c: those in progress
+    struct cg_list removals;    // store/copyset_remove.c: those in progress
+    struct cg_epoch_table told; // by the MDS since the start; a copyset's log may lack them yet
     struct cg_timer tick;
     uint64_t nonsense_told_ns; // in the log: another member's entries
     uint64_t read_until_ns;    // until then clients count as reading: checkpoints yield to them

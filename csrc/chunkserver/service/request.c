@@ -82,7 +82,7 @@ void cg_service_redirect(struct cg_server_request *request, uint64_t member) {
 static bool epoch_is_old(const struct cg_chunk_call *call) {
     const struct cg_chunk_request *r = &call->request;
     uint64_t file_id = r->epoch_file_id != 0 ? r->epoch_file_id : r->file_id;
-    return r->epoch < cg_copyset_epoch(call->copyset, file_id);
+    return cg_copyset_fences(call->copyset, file_id, r->epoch);
 }
 
 bool cg_service_fenced(struct cg_server_request *request) {

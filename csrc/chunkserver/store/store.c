@@ -144,6 +144,7 @@ static void free_parts(struct cg_store *store) {
     cg_space_destroy(store); // the log may have asked for some to the last
     cg_reactor_undefer(&store->fault_work);
     free(store->gone);
+    cg_epoch_table_clear(&store->told);
     free(store);
 }
 

@@ -218,7 +218,7 @@ static void on_session(struct cg_mds_call *call, int result) {
     }
     if (call->status == curve_mds_StatusCode_kEpochTooOld) {
         vol_fence(volume, -ESTALE,
-                  "a rollback, import, transfer or new link is replacing its content");
+                  "it is held, or a rollback, import, transfer or new link is replacing it");
         volume->engine->cancel(volume, -ESTALE, true);
         call_mds(volume, CG_MDS_CLOSE); // the rewrite need not wait for the lease any longer
         return;

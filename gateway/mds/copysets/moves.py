@@ -134,7 +134,7 @@ def retire(
     and if there is nowhere to go.
 
     A copyset whose majority is lost, all of it retired, goes on with the replica that is left if
-    nothing is known to be missing there; otherwise that is refused (see recovery.force).
+    that cannot lack an acknowledged write; otherwise that is refused (see recovery.force).
     """
     source = request.chunkserver_id
     _check_known(servers, source)
@@ -206,7 +206,8 @@ def _survivor(
     )
     if is_free and of_pool.continues_alone:
         return None  # the survivor asks for the grant
-    if found.missing != 0 or not pool.may_force(of_pool, voters):
+    # A majority can have committed entries after the leader's last report.
+    if found.missing != 0 or 2 * len(found.lost) > voters or not pool.may_force(of_pool, voters):
         name = copysets.name(record)
         raise ClusterRefusalError(
             "FAILED_PRECONDITION",

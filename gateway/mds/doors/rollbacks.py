@@ -4,11 +4,12 @@
 from typing import Any
 
 from gateway import volume_rules
+from gateway.held import PROMOTED
 from gateway.mds.doors.answers import answer
 from gateway.mds.doors.context import Context
 from gateway.mds.store import Transaction
 from gateway.mds.store.refusal import RefusalError
-from gateway.mds.volumes import block_sizes, epochs, leases, openings, states, tree
+from gateway.mds.volumes import block_sizes, epochs, leases, losses, openings, states, tree
 from gateway.mds.volumes.unfinished import TEXT_MAX
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto import nameserver2_pb2 as ns
@@ -23,6 +24,8 @@ async def mark(context: Context, request: Any, _: bytes, peer: Peer) -> Reply:
         if request.operation == RECOVERY:
             return _release(txn, tree.find_volume(txn, request.fileName, context.caller(request)))
         found = tree.find_open_to_io(txn, request.fileName, context.caller(request))
+        if request.operation == PROMOTED:
+            return _supersede(txn, found.info, request.source[:SOURCE_MAX])
         if found.info.epoch != request.epoch:
             raise RefusalError(ns.kEpochTooOld, f"another client has taken {found.path} over")
         if request.incomplete:
@@ -38,8 +41,17 @@ async def mark(context: Context, request: Any, _: bytes, peer: Peer) -> Reply:
     return await answer("MarkRollback", work, cl.MarkRollbackResponse, request, peer)
 
 
+def _supersede(txn: Transaction, info: ns.FileInfo, promotion: str) -> cl.MarkRollbackResponse:
+    """Holds a volume once for each promotion, so that a running job cannot undo `volume accept`."""
+    if info.promotion != promotion:
+        info.promotion = promotion
+        tree.put(txn, info)
+        losses.hold(txn, info, PROMOTED)
+    return cl.MarkRollbackResponse(statusCode=ns.kOK)
+
+
 def _release(txn: Transaction, found: tree.Found) -> cl.MarkRollbackResponse:
-    """Ends the hold of a recovery, also in the recycle bin. The mark of a rewrite stays.
+    """Ends a hold, also in the recycle bin. The mark of a rewrite stays.
 
     A client from before the recovery may know segments that the store does not, so none remains.
     """

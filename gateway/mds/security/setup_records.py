@@ -1,9 +1,15 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The records that the machines of `copygate setup` share. They change by compare-and-set."""
 
+import contextlib
+import json
+
+from gateway.mds.security import users
 from gateway.mds.security.authority import invalid
 from gateway.mds.store import Space, Transaction, get_record, put_record
 from gateway.mds.store.refusal import ClusterRefusalError
+from gateway.mds.store.seal import DamagedRecordError
+from gateway.proto import cluster_pb2 as cl
 from gateway.proto import security_pb2 as sec
 
 NAMES = ("cluster", "mail")
@@ -28,6 +34,16 @@ def write(txn: Transaction, request: sec.SetSetupRequest, _now_s: int) -> sec.Se
         )
     put_record(txn, Space.CLUSTER, _key(request.name), request.record)
     return sec.SetupRecord(revision=request.record.revision)
+
+
+def mark_given_up(txn: Transaction, status: cl.ClusterStatusResponse) -> None:
+    """Marks the disks of former servers. A machine that has taken such a name has a user again."""
+    with contextlib.suppress(DamagedRecordError, LookupError, TypeError, ValueError):
+        former = json.loads(_get(txn, "cluster").public)["former"]
+        kept = {one["name"]: one.get("keeps_disks") for one in former}
+        for disk in status.chunkservers:
+            if disk.server in kept and users.lookup(txn, disk.server) is None:
+                disk.given_up = "machine" if kept[disk.server] else "disk"
 
 
 def _get(txn: Transaction, name: str) -> sec.SetupRecord:

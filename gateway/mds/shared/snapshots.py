@@ -292,5 +292,7 @@ def _look(
     record = leases.find(txn, found, request.sessionID)
     if openings.is_outdated(found.info, record):  # it must not learn the epoch
         raise RefusalError(ns.kSessionNotExist, f"a rewrite of {found.path} has ended the session")
+    if found.info.held:  # the client then renews its lease, which stops it
+        raise RefusalError(ns.kSessionNotExist, f"{found.path} is held")
     leases.note_contact(record, clock)
     return found, record

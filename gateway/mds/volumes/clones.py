@@ -21,6 +21,7 @@ from gateway.mds.volumes import (
 from gateway.mds.volumes.rules import Caller
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
+from gateway.unfinished import REPLICAS
 from gateway.volume_rules import Operation
 
 
@@ -51,6 +52,8 @@ def make(
     info = files.create(txn, caller, new, now_us)
     info.clone = True
     info.cloneSource = found.path
+    if found.path.startswith(f"{REPLICAS}/"):
+        info.promotedFrom = found.path
     info.cloneLength = record.length
     limits.inherit(info, volume)
     tree.put(txn, info)

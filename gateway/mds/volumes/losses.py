@@ -1,14 +1,16 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Finds the volumes that lose data with a copyset."""
+"""Finds the volumes that lose data with a copyset, and holds those that may be outdated."""
 
 from collections import defaultdict
 from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
 
+from gateway.held import FORCED
 from gateway.mds.copysets.liveness import CopysetKey
 from gateway.mds.store import Space, Store, Transaction, parse, u64
-from gateway.mds.volumes import layout, rules, tree
+from gateway.mds.volumes import epochs, layout, rules, tree
 from gateway.mds.volumes.parents import Place
+from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
 
 STEP = 1000
@@ -98,3 +100,18 @@ def describe(txn: Transaction, found: Owners) -> list[tuple[str, AbstractSet[Cop
             if copysets := places.get((i, snapshot.number)):
                 named.append((f"{path}{rules.SNAPSHOT_MARK}{snapshot.name}", copysets))
     return sorted(named)
+
+
+def hold(txn: Transaction, info: ns.FileInfo, reason: str) -> None:
+    """Fences the volume's clients, and refuses its use until `volume accept`."""
+    if reason not in info.held:
+        info.held.append(reason)
+        epochs.raise_epoch(txn, info)
+
+
+def hold_forced(txn: Transaction, found: Owners, copyset: CopysetKey) -> None:
+    """Holds the volumes that `describe` names for the copyset."""
+    places = _with_clones(txn, {i: {copyset} for i, used in found.items() if copyset in used})
+    for _, info in tree.by_id(txn, {i for i, _ in places}).values():
+        if info.fileStatus != ns.kFileDeleting:
+            hold(txn, info, FORCED)

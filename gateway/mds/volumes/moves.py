@@ -40,7 +40,15 @@ SNAPSHOTS_SPARE = 4
 """A move takes no snapshot of a volume that has room for fewer: its users need them more."""
 SUFFIX_MAX = 8
 """Characters in the name of such a snapshot besides the volume's name and the prefix."""
-_INHERITED = ("owner", "ctime", "uuid", "fileStatus", "logicalBlockSize")
+_INHERITED = (
+    "promotedFrom",
+    "promotion",
+    "owner",
+    "ctime",
+    "uuid",
+    "fileStatus",
+    "logicalBlockSize",
+)
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,6 +5,7 @@ import contextlib
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
+from gateway.held import PROMOTED
 from gateway.mds.copysets import pool
 from gateway.mds.store import (
     Space,
@@ -291,6 +292,8 @@ def describe_snapshot(volume: ns.FileInfo, record: st.SnapshotRecord) -> ns.File
     info.ClearField("partialRollback")
     info.ClearField("rewrite")
     info.ClearField("snapshotSchedule")
+    if PROMOTED in info.held:  # a failback begins with a clone of a snapshot
+        info.held.remove(PROMOTED)
     if record.protected:
         info.isProtected = True
     if record.pending:

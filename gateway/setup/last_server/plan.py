@@ -144,6 +144,7 @@ def _describe(names: Sequence[str], damage: Damage, option: Pending) -> str:
     if damage.outdated:
         lines.append("These volumes can lose the writes that had not reached the surviving disks:")
         lines += [f"  {path}" for path in damage.outdated]
+        lines.append("Their clients are fenced, and they are held until you accept them.")
     elif not damage.unreadable:
         lines.append("No volume loses a write.")
     if damage.unreadable:

@@ -749,6 +749,16 @@ async def test_steps_go_to_the_engine_until_they_are_taken(tmp_path: Path) -> No
             await eventually(lambda wanted=wanted: engine.calls.count(wanted) > 1)  # type: ignore[misc]
 
 
+async def test_survivor_knows_the_epochs_before_it_is_forced(tmp_path: Path) -> None:
+    mds, engine, known = ScriptedMds(), Engine(), []
+    engine.change_members = lambda *_: known.append([*engine.epochs])  # type: ignore[method-assign]
+    step = cluster_pb2.ConfigurationStep(logical_pool_id=1, copyset_id=2, kind="FORCE", member_id=1)
+    mds.steps, mds.epochs = [step], [cluster_pb2.FileEpoch(file_id=9, epoch=2)]
+    async with running(mds, engine, tmp_path):
+        await eventually(lambda: known)
+    assert (9, 2) in known[0]
+
+
 async def test_new_copyset_gets_the_earlier_epochs(mds: MdsServer, tmp_path: Path) -> None:
     """Only a leader can raise them, and a follower that restarts waits until it has them."""
     engine = Engine()

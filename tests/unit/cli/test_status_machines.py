@@ -65,6 +65,15 @@ def test_dead_machine_is_one_fault_with_one_step(number, disks):
     assert faults.find(as_the_mds_sees_it) == [fault]
 
 
+@pytest.mark.parametrize(("given_up", "step"), [("machine", "replace"), ("disk", "retire 201")])
+@pytest.mark.parametrize("state", ["dead", "stopped"])
+def test_server_that_was_given_up_is_never_to_be_started(state, given_up, step):
+    found = described(**{state: [2]}, disks=1, changes={201: {"given_up": given_up}})
+    [fault] = faults.find(found)
+    assert ("keep node2 turned off" in fault.hint, step in fault.hint) == (True, True)
+    assert not any(one.startswith("start") for one in found.next)
+
+
 def test_sole_disk_of_a_silent_machine_may_be_all_that_is_lost():
     machine, disk = described(dead=[5], disks=1).next
     assert ("machine replace node5" in machine, "disk replace /mnt/d1" in disk) == (True, True)

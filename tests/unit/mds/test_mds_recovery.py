@@ -1,14 +1,18 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Copysets that lost their majority for good go on with the replica that is left."""
 
+import json
 from dataclasses import replace
 
 import pytest
 from support.waiting import eventually
 
 from gateway.errors import BusyError, NotFoundError
+from gateway.mds.security import setup_records, users
 from gateway.mds.volumes import parents, segments, tree
 from gateway.proto import cluster_pb2 as cl
+from gateway.proto import nameserver2_pb2 as ns
+from gateway.proto import security_pb2 as sec
 
 COPYSETS = [(1, 1), (1, 2)]
 Status = cl.CopysetStatus
@@ -116,7 +120,8 @@ async def test_given_up_copysets_stay_lost_when_their_replicas_return(world):
     assert not any(server._reports() for server in gone)
 
 
-async def test_loss_reaches_only_the_earlier_snapshots_of_a_flattened_clone(world):
+async def create_family(world):
+    """/disk has data in copyset 1-2. /flat was a clone of it, and /grandchild is one of /flat."""
     client, store = world.mds.client, world.mds.server.term.service.context.store
     for name in ("/disk", "/flat", "/grandchild"):
         await client.create_volume(name, 1 << 30)
@@ -130,6 +135,56 @@ async def test_loss_reaches_only_the_earlier_snapshots_of_a_flattened_clone(worl
         parents.link(txn, (last.id, 0), (flat.id, 1))
 
     await store.run(make_clones)
+    return store
+
+
+async def test_force_holds_and_fences_the_volumes_with_data_in_the_copyset(world):
+    client, store = world.mds.client, await create_family(world)
+    late = await client.create_volume("/late", 1 << 30)
+
+    async def held():
+        found = (await store.run(tree.volumes)).values()
+        return {path for path, info in found if info.held and info.epoch}
+
+    def allocate(txn):
+        info = tree.volumes(txn)[late.id][1]
+        segments.put(txn, info, segments.make(info, 0, 1, [(i, 2) for i in range(65, 129)]))
+
+    reader = await client.call(ns.OpenFileRequest(fileName="/disk"))
+    lose(world, 2, 3)
+    await world.beat(2)
+    await client.force_copyset((1, 2), look=True)
+    await client.force_copyset((1, 1))
+    assert await held() == set()
+    await store.run(allocate)
+    await client.force_copyset((1, 2))
+    assert await held() == {"/disk", "/flat", "/grandchild", "/late"}
+    with pytest.raises(BusyError, match=r"forced.*volume accept /disk"):
+        await client.call(ns.OpenFileRequest(fileName="/disk@base"))
+    watch = ns.WatchFileRequest(fileName="/disk", sessionID=reader.protoSession.sessionID, seqNum=0)
+    assert (await world.mds.call(watch, ns.WatchFileResponse)).statusCode == ns.kSessionNotExist
+
+
+async def test_status_marks_the_disks_of_former_servers_until_the_name_is_used_again(world):
+    store = world.mds.server.term.service.context.store
+    status = cl.ClusterStatusResponse()
+    for name in ("kept", "lost", "reused", "other"):
+        status.chunkservers.add(server=name)
+    former = [{"name": "kept", "keeps_disks": True}, {"name": "lost"}, {"name": "reused"}]
+    record = sec.SetupRecord(revision=1, public=json.dumps({"former": former}).encode())
+
+    def mark(txn):
+        setup_records.write(txn, sec.SetSetupRequest(name="cluster", record=record), 0)
+        users.put(txn, sec.UserRecord(name="reused"))
+        setup_records.mark_given_up(txn, status)
+
+    await store.run(mark)
+    assert [one.given_up for one in status.chunkservers] == ["machine", "disk", "", ""]
+
+
+async def test_loss_reaches_only_the_earlier_snapshots_of_a_flattened_clone(world):
+    client = world.mds.client
+    await create_family(world)
     found = await client.call(cl.ListLossesRequest(copysets=[1 << 32 | 1, 1 << 32 | 2]))
     assert [one.path for one in found.volumes] == ["/disk", "/flat@early", "/grandchild"]
     assert all(one.copysets == [1] for one in found.volumes)
@@ -178,18 +233,6 @@ async def test_the_lost_ones_can_be_retired_at_once_after_force(world):
     assert [s.id for s in (await world.mds.client.status()).chunkservers] == [1, 3, 4, 5]
 
 
-async def test_retiring_the_lost_ones_is_enough_when_nothing_is_missing(world):
-    client = world.mds.client
-    lose(world, 2, 3)
-    await world.beat()
-    await put_new_disks(world, 2, 3)
-    await world.beat()
-    await client.retire_chunkserver(2)
-    await client.retire_chunkserver(3)
-    for described in await heal(world):
-        assert {m.chunkserver_id for m in described.members} == {1, 4, 5}
-
-
 async def test_disks_in_the_places_of_others_tell_at_once_that_these_are_lost(world):
     client = world.mds.client
     world.mds.clock.move(60)
@@ -203,21 +246,14 @@ async def test_disks_in_the_places_of_others_tell_at_once_that_these_are_lost(wo
     status = {s.id: s for s in (await client.status()).chunkservers}
     assert [status[i].online for i in (1, 2, 3)] == [True, False, False]
     assert status[2].state == cl.ChunkserverStatus.UNSTABLE
-    await client.retire_chunkserver(2)
-    await client.retire_chunkserver(3)
-    for described in await heal(world):
-        assert {m.chunkserver_id for m in described.members} == {1, 4, 5}
 
 
-async def test_retiring_the_lost_ones_is_refused_when_something_is_missing(world):
+async def test_retiring_a_lost_majority_is_refused_although_nothing_is_known_to_be_missing(world):
     client = world.mds.client
-    world.groups[1, 2].leader = 2
-    world.groups[1, 2].behind[1] = 3
-    await world.beat(2)
     lose(world, 2, 3)
     await world.beat()
     await put_new_disks(world, 2, 3)
     await world.beat()
     await client.retire_chunkserver(2)
-    with pytest.raises(BusyError, match="copygate copyset force 1-2"):
+    with pytest.raises(BusyError, match="copygate copyset force 1-"):
         await client.retire_chunkserver(3)
