@@ -18,6 +18,8 @@ const char *cg_failure_reason(int error) {
         return "the cluster did not respond before the deadline (timeout=)";
     case EACCES:
         return "the cluster refuses this client's identity; an earlier message gives the reason";
+    case EPERM:
+        return "an iSCSI host uses the volume";
     case EBADMSG:
         return "the stored data fails its checksum";
     case ENOSPC:

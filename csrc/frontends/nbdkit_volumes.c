@@ -238,6 +238,7 @@ void nbd_volume_release(struct nbd_volume *volume) {
 // EINVAL, which would blame the client.
 static int nbd_errno(int error) {
     switch (error) {
+    case EPERM:
     case EINVAL:
     case ENOSPC:
     case ENOMEM:

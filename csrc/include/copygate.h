@@ -44,6 +44,7 @@
 //   -ENOENT      The volume was deleted. Close it.
 //   -ENOMEM      The library is out of memory.
 //   -ENOSPC      The cluster is full.
+//   -EPERM       The first write of CG_OPEN_ON_WRITE was refused: an iSCSI host uses the volume.
 //   -EROFS       The request would change a volume that is open read-only.
 //   -ESHUTDOWN   The volume is being closed.
 //   -ESTALE      The volume is fenced: another client has taken it over. Close it.
@@ -174,6 +175,9 @@ enum {
     // rewriting, and that therefore holds a mix of old and new data. It is meant for that operation
     // itself, and for tools that do not pass the data on.
     CG_OPEN_ALLOW_MIXED = 1U << 4,
+    // Can be added to any of the others. Takes the volume over even while an iSCSI host uses it.
+    // That host's commands then fail until it has logged out.
+    CG_OPEN_FORCE = 1U << 5,
 };
 
 // The events that `on_event` reports.
@@ -219,8 +223,8 @@ struct cg_volume_options {
 // zero. `error` may be NULL. Returns 0, or:
 //
 //   -EACCES      The volume has another owner, or the cluster refuses the identity.
-//   -EBUSY       The volume has a writer and CG_OPEN_NO_TAKEOVER was given, or an operation such
-//                as a rollback is using the volume.
+//   -EBUSY       The volume has a writer and CG_OPEN_NO_TAKEOVER was given, or an iSCSI host or
+//                an operation such as a rollback is using the volume.
 //   -EINVAL      An option is invalid, or the path is not a volume that this client can open.
 //   -ENOENT      The volume does not exist.
 //   -ESTALE      Another client took the volume over during the call.

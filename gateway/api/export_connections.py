@@ -8,8 +8,8 @@ from gateway.api import export_state
 from gateway.api.export_state import Export
 from gateway.base.session import Session
 from gateway.client._requests import logins_request
-from gateway.errors import InvalidArgumentError
-from gateway.proto.iscsi_pb2 import LunState, ReservationState
+from gateway.errors import BusyError, InvalidArgumentError
+from gateway.proto.iscsi_pb2 import Host, LunState, ReservationState
 
 _RESERVATION_TYPES = {
     1: "write exclusive",
@@ -52,6 +52,16 @@ class Registration:
 
 
 @dataclass(frozen=True, slots=True)
+class LunHost:
+    """A host that has used the volume and has not logged out."""
+
+    initiator: str
+    connected: bool
+    outdated: bool
+    """Another writer has changed the volume, so the host is refused until it logs out."""
+
+
+@dataclass(frozen=True, slots=True)
 class ExportConnections:
     """Who uses an exported volume. Sessions belong to its target, which may have other volumes."""
 
@@ -67,6 +77,7 @@ class ExportConnections:
     """The type of the reservation, in words."""
     revision: int = field(default=0, compare=False)
     """It grows with each change of the target's settings, LUNs or gateways."""
+    hosts: tuple[LunHost, ...] = ()
 
 
 def describe(session: Session, path: str) -> ExportConnections:
@@ -86,7 +97,8 @@ def describe(session: Session, path: str) -> ExportConnections:
         for name in sorted(logins)
         for login in logins[name].refused
     ]
-    state = reservations(session, path)
+    shared = _lun_state(session, path)
+    state = shared.reservations
     return ExportConnections(
         volume=path,
         export=export,
@@ -107,15 +119,38 @@ def describe(session: Session, path: str) -> ExportConnections:
         ),
         reservation=_reservation(state),
         revision=entry.revision,
+        hosts=_hosts(shared),
     )
 
 
 def reservations(session: Session, path: str) -> ReservationState:
+    return _lun_state(session, path).reservations
+
+
+def check_exclusive(session: Session, path: str) -> None:
+    """Raises BusyError if several hosts use the volume."""
+    hosts = _hosts(_lun_state(session, path))
+    if len(names := [one.initiator for one in hosts if one.connected and not one.outdated]) > 1:
+        raise BusyError(
+            "several hosts use the volume",
+            context={"volume": path, "hosts": ", ".join(names)},
+            hint="disconnect all but one of them first",
+        )
+
+
+def _lun_state(session: Session, path: str) -> LunState:
     try:
         _, shared = session.run(lambda mds: mds.shared_state(path))
-        return LunState.FromString(shared).reservations
+        return LunState.FromString(shared)
     except InvalidArgumentError:  # a snapshot has no shared state
-        return ReservationState()
+        return LunState()
+
+
+def _hosts(state: LunState) -> tuple[LunHost, ...]:
+    return tuple(
+        LunHost(one.name, one.presence == Host.LOGGED_IN, one.generation < state.hosts.generation)
+        for one in state.hosts.hosts
+    )
 
 
 def _initiator(port: str) -> str:

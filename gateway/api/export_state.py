@@ -30,6 +30,8 @@ class ExportedLun:
     taken_over: bool = False
     """A client other than a gateway has taken the volume over."""
     problem: str | None = None
+    shared: bool = False
+    """It admits several hosts at once."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -183,7 +185,8 @@ def _gateway(
 
 
 def _lun(session: Session, lun: ExportLun) -> ExportedLun:
-    found = ExportedLun(lun.lun, lun.volume, lun.block_size or 512, lun.read_only)
+    shares = lun.read_only or not lun.exclusive
+    found = ExportedLun(lun.lun, lun.volume, lun.block_size or 512, lun.read_only, shared=shares)
     try:
         volume = namespace.get(session, lun.volume)
         found = replace(found, size=volume.size)

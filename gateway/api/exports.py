@@ -166,6 +166,7 @@ class Exports:
         network: str | None = None,
         floating: str | None = None,
         force: bool = False,
+        shared: bool | None = None,
     ) -> Exported:
         """Exports a volume or snapshot, or changes its export; omitted settings keep their values.
 
@@ -174,6 +175,9 @@ class Exports:
         takes all omitted settings from the volume's last one. `only_new` raises ExistsError instead
         of changing a target, which other volumes may share. With `if_revision`, it raises
         NotFoundError unless the target exists and has that revision; see `connections`.
+
+        A new writable LUN admits one host at a time. `shared` admits several, which must coordinate
+        their writes, as the nodes of a failover cluster do.
 
         Waits until the target's running gateways enforce the change; see `unconfirmed`.
 
@@ -214,6 +218,7 @@ class Exports:
             lun=lun,
             block_size=block_size,
             read_only=read_only,
+            shared=shared,
             timeout=None if timeout is None else rules.check_timeout(str(timeout)),
             group=group,
             portals=listed(portals) if portals else None,
@@ -232,6 +237,8 @@ class Exports:
                     "a snapshot is always read-only", hint="clone it, and export the clone"
                 )
             change = replace(change, read_only=True)
+        if shared is False and not change.read_only:
+            export_connections.check_exclusive(session, change.volume)
         if gateway is not None:
             self._check_gateway(gateway)
         if not force:

@@ -107,6 +107,11 @@ _RUN_DIR = click.option(
     "--read-only/--read-write", "read_only", default=None,
     help="Enable or disable write protection.",
 )  # fmt: skip
+@click.option(
+    "--shared/--exclusive", "shared", default=None,
+    help="Admit several hosts at once, or one at a time (default for a new export). Share a volume "
+    "only among the nodes of one cluster; independent hosts corrupt its file system.",
+)  # fmt: skip
 @timeout_option("the timeout of the gateway")
 @click.option(
     "--gateway", metavar="NAME",

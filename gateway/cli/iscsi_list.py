@@ -78,6 +78,8 @@ def show(found: ExportList) -> None:
     table(("volume", ">LUN", ">size", "gateway", "state"), rows, empty)
     for export in found.exports:
         click.echo(f"\n{export.iqn}\n  allowed initiators: {_who(export)}")
+        if shared := [lun.volume for lun in export.luns if lun.shared and not lun.read_only]:
+            click.echo(f"  shared by several hosts: {', '.join(shared)}")
         if export.discovery_chap:
             click.echo("  discovery requires CHAP")
         if export.floating:
@@ -103,6 +105,13 @@ def show_connections(found: ExportConnections) -> None:
     )
     if found.unknown:
         click.echo(f"gateways whose sessions are not known: {', '.join(found.unknown)}")
+    for host in found.hosts:
+        if host.outdated:
+            click.echo(f"refused until it logs out, as its cache is outdated: {host.initiator}")
+        else:
+            click.echo(
+                f"admitted{'' if host.connected else ', but not connected'}: {host.initiator}"
+            )
     click.echo(f"reservation: {found.reservation or 'none'}")
     if found.registrations:
         rows = [(r.initiator, r.key, "yes" if r.holder else "no") for r in found.registrations]

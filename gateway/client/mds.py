@@ -72,6 +72,7 @@ _BY_STATUS: dict[int, type[CopygateError]] = {
     ns.kSnapshotFileProtected: BusyError,
     ns.kDeleteFileBeingCloned: BusyError,
     ns.kSharedStateFollowers: BusyError,
+    ns.kUsedByHost: BusyError,
     ns.kStorageError: StorageError,
     ns.KInternalError: StorageError,
 }

@@ -307,6 +307,9 @@ if (-not $disks) {
 if ($disks.Count -gt 1) {
     throw 'MPIO has not combined the paths into one disk. Restart before you use the disk.'
 }
+if ($disks[0].Size -eq 0) {
+    throw 'The LUN refuses this host. "copygate iscsi sessions" on the gateway shows why.'
+}
 Write-Host "LUN $lun of $target is disk $($disks[0].Number)."
 """
 
@@ -470,7 +473,10 @@ if [ ! -e "$disk" ]; then
 fi
 """
 
-_LINUX_END = r"""printf 'LUN %s of %s is %s\n' "$lun" "$target" "$disk"
+_LINUX_END = r"""if [ "$(blockdev --getsize64 "$disk" 2>/dev/null)" = 0 ]; then
+    fail 'The LUN refuses this host.' '"copygate iscsi sessions" on the gateway shows why.'
+fi
+printf 'LUN %s of %s is %s\n' "$lun" "$target" "$disk"
 """
 
 

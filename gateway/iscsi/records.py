@@ -30,6 +30,7 @@ class Change:
     lun: int | None = None
     block_size: int | None = None
     read_only: bool | None = None
+    shared: bool | None = None
     timeout: str | None = None
     group: int | None = None
     portals: tuple[str, ...] | None = None
@@ -138,6 +139,8 @@ def resumed(change: Change, former: ExportRecord) -> Change:
         for name in ("block_size", "read_only", "timeout")
         if getattr(change, name) is None and lun.HasField(name)
     }
+    if change.shared is None and former.iqn:
+        omitted["shared"] = not lun.exclusive
     return replace(change, iqn=change.iqn or former.iqn or None, **omitted)
 
 
@@ -193,12 +196,14 @@ def _set_lun(record: ExportRecord, change: Change) -> None:
             hint="choose another LUN with --lun, or another target with --iqn",
         )
     if mine is None:
-        mine = record.luns.add(lun=number, volume=change.volume)
+        mine = record.luns.add(lun=number, volume=change.volume, exclusive=True)
     mine.lun = number
     if change.block_size is not None:
         mine.block_size = change.block_size
     if change.read_only is not None:
         mine.read_only = change.read_only
+    if change.shared is not None and change.shared == mine.exclusive:
+        mine.exclusive = not change.shared
     if change.timeout is not None:
         mine.timeout = change.timeout
     _sort(record)
@@ -422,6 +427,8 @@ def _options(lun: ExportLun, mine: GatewayPortals, access: Access) -> str:
         options["block"] = str(lun.block_size)
     if lun.read_only:
         options["read-only"] = "yes"
+    elif not lun.exclusive:
+        options["shared"] = "yes"
     if timeout := lun.timeout or access.timeout:
         options["timeout"] = timeout
     return ";".join(f"{key}={value}" for key, value in options.items())

@@ -54,7 +54,7 @@ def open_for_writing(
     try:
         return client.open_volume(
             path, take_over=take_over, io_timeout=io_timeout, inflight_max=inflight_max,
-            allow_mixed=allow_mixed,
+            allow_mixed=allow_mixed, force=take_over,
         )  # fmt: skip
     except BusyError as error:
         if not take_over:

@@ -37,6 +37,7 @@ class ExportSettings(Body):
     discovery_chap: bool | None = None
     block_size: int | None = None
     read_only: bool | None = None
+    shared: bool | None = None
     allow_remote: bool = False
     anyone: bool | None = None
     all_gateways: bool = False

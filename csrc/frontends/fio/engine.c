@@ -138,7 +138,7 @@ static int open_volume(struct thread_data *td, struct job *job, uint32_t flags) 
         return 0;
     }
     cg_client_destroy(job->client);
-    if (result == -EBUSY && flags == CG_OPEN_NO_TAKEOVER) {
+    if (result == -EBUSY && flags == CG_OPEN_NO_TAKEOVER && strstr(error, "iSCSI") == NULL) {
         snprintf(error, sizeof(error),
                  "%s has another writer. Stop it, or set take_over=1 to fence it. A writer that "
                  "has crashed counts until its lease expires. For several jobs that write one "
@@ -185,7 +185,7 @@ static uint32_t open_flags(const struct thread_data *td) {
     if (!writes(td)) {
         return CG_OPEN_READ_ONLY;
     }
-    return given->shared ? CG_OPEN_SHARED : given->take_over ? 0 : CG_OPEN_NO_TAKEOVER;
+    return given->shared ? CG_OPEN_SHARED : given->take_over ? CG_OPEN_FORCE : CG_OPEN_NO_TAKEOVER;
 }
 
 static int engine_init(struct thread_data *td) {

@@ -186,6 +186,7 @@ uint32_t nbd_error_of(int result) {
         return NBD_ENOSPC;
     case ENOMEM:
         return NBD_ENOMEM;
+    case EPERM:
     case EROFS:
     case EACCES:
         return NBD_EPERM;

@@ -170,6 +170,7 @@ int cg_mds_status_errno(int32_t status) {
         return -EINVAL;
     case curve_mds_StatusCode_kFileOccupied:
     case curve_mds_StatusCode_kSharedStateFollowers:
+    case curve_mds_StatusCode_kUsedByHost:
         return -EBUSY;
     case curve_mds_StatusCode_kSharedStateConflict:
         return -EAGAIN;

@@ -89,6 +89,7 @@ static int send_open(struct cg_mds_call *call, struct cg_channel *channel, uint6
     m.has_watches = m.watches = !call->never_writes;
     m.has_clones = m.clones = true;
     m.has_links = m.links = true;
+    m.has_shares = m.shares = call->shares;
     m.has_onlyWriter = m.onlyWriter = call->only_writer;
     if (call->proposed_id != NULL && call->proposed_id[0] != '\0') {
         m.sessionID = cg_mds_text_field(call->proposed_id);
@@ -170,6 +171,7 @@ static int send_raise_epoch(struct cg_mds_call *call, struct cg_channel *channel
     m.since = call->since;
     m.has_orClosed = m.orClosed = call->or_closed;
     m.has_orExpired = m.orExpired = call->or_expired;
+    m.has_force = m.force = call->forces;
     m.has_canProbe = m.canProbe = call->can_probe;
     return send_message(call, channel, curve_mds_IncreaseFileEpochRequest_fields, &m);
 }

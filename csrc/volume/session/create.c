@@ -35,6 +35,7 @@ int vol_create(struct cg_client *client, const struct cg_volume_options *options
     volume->reactor = client->reactor;
     volume->flags = vol_open_mode(options);
     volume->allows_mixed = (options->flags & CG_OPEN_ALLOW_MIXED) != 0;
+    volume->forces = (options->flags & CG_OPEN_FORCE) != 0;
     volume->reads_only = (options->flags & CG_OPEN_ON_WRITE) != 0;
     volume->exclusive = (volume->flags & ~(uint32_t)CG_OPEN_NO_TAKEOVER) == 0;
     volume->send_epoch = (options->flags & (CG_OPEN_READ_ONLY | CG_OPEN_ON_WRITE)) == 0;

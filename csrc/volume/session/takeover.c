@@ -81,6 +81,13 @@ int vol_mds_failure(const struct cg_volume *volume, const struct cg_mds_call *ca
                  volume->client->mds.owner, colon, text);
         break;
     case -EBUSY:
+        if (call->status == curve_mds_StatusCode_kUsedByHost) {
+            snprintf(error, error_size,
+                     "%s: the volume is in use over iSCSI; disconnect its hosts, or remove its "
+                     "export. `copygate iscsi sessions %s` lists the hosts",
+                     volume->path, volume->path);
+            break;
+        }
         snprintf(error, error_size, "%s: the volume is in use%s%s", volume->path, colon, text);
         break;
     case -ESTALE:
@@ -112,8 +119,10 @@ static void on_raised(struct cg_mds_call *call, int result) {
     if (result == 0 && call->status == curve_mds_StatusCode_kSessionNotExist) {
         vol_takeover_fail(takeover, -EAGAIN, "%s: the session has expired", volume->path);
     } else if (result != 0 || call->status != curve_mds_StatusCode_kOK) {
-        vol_takeover_finish(
-            takeover, vol_mds_failure(volume, call, result, takeover->error, takeover->error_size));
+        bool has_host = result == 0 && call->status == curve_mds_StatusCode_kUsedByHost;
+        result = vol_mds_failure(volume, call, result, takeover->error, takeover->error_size);
+        // For a request, -EBUSY would mean a full queue.
+        vol_takeover_finish(takeover, has_host && takeover->numbered ? -EPERM : result);
     } else if (call->must_probe && call->can_probe) {
         begin_probe(takeover);
     } else if (!call->file.present || call->file.epoch == 0 || call->file.id != volume->file_id) {
@@ -140,6 +149,7 @@ static void start_call(struct vol_takeover *takeover, enum cg_mds_op op,
     call->numbered = takeover->numbered;
     call->can_probe = volume->native && !takeover->probed;
     call->allows_mixed = volume->allows_mixed;
+    call->forces = volume->forces;
     call->opening = volume->writers.own;
     // No volume has the epoch UINT64_MAX, so a server that does not know `or_closed` refuses.
     call->or_closed = volume->first_write.yields_until_ns != 0 && !volume->first_write.goes_on;

@@ -21,6 +21,7 @@ from gateway.mds.volumes import (
     clones,
     files,
     holes,
+    hosts,
     leases,
     limits,
     links,
@@ -43,6 +44,8 @@ from gateway.unfinished import is_reserved
 
 ALWAYS_ANSWERED = {"GetFileInfo", "ListDir"}
 """Also answered before the chunkservers have confirmed the store, unless a path does not exist."""
+HOST_TRIES = 10
+HOST_PAUSE_S = 0.1
 PAGE_SNAPSHOTS = 2000
 """A page of a directory ends with the volume that brings it to this many snapshots."""
 
@@ -460,9 +463,15 @@ async def _unheld(
     run: Callable[[Callable[[Transaction], Message]], Awaitable[Message]],
     transaction: Callable[[Transaction], Message],
 ) -> Message:
-    """Runs it, again if something that was promised to readers holds it up."""
+    """Runs it, again if something that was promised to readers holds it up. A gateway reports
+    a logout only after it, so a refusal because of an iSCSI host is repeated for a while too."""
+    host_tries = HOST_TRIES
     while True:
         try:
             return await run(transaction)
         except holes.HeldError as held:
             await asyncio.sleep(held.ms / 1000)
+        except hosts.InUseError:
+            if not (host_tries := host_tries - 1):
+                raise
+            await asyncio.sleep(HOST_PAUSE_S)

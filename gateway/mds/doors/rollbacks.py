@@ -9,7 +9,7 @@ from gateway.mds.doors.answers import answer
 from gateway.mds.doors.context import Context
 from gateway.mds.store import Transaction
 from gateway.mds.store.refusal import RefusalError
-from gateway.mds.volumes import block_sizes, epochs, leases, losses, openings, states, tree
+from gateway.mds.volumes import block_sizes, epochs, hosts, leases, losses, openings, states, tree
 from gateway.mds.volumes.unfinished import TEXT_MAX
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto import nameserver2_pb2 as ns
@@ -59,6 +59,7 @@ def _release(txn: Transaction, found: tree.Found) -> cl.MarkRollbackResponse:
         found.info.ClearField("held")
         epochs.raise_epoch(txn, found.info)
         leases.end_all(txn, found.info.id)
+        hosts.outdate(txn, found.info.id)
     return cl.MarkRollbackResponse(statusCode=ns.kOK)
 
 

@@ -9,6 +9,7 @@ from gateway.mds.store import Transaction
 from gateway.mds.store.refusal import RefusalError
 from gateway.mds.volumes import (
     exported,
+    hosts,
     leases,
     limits,
     moving,
@@ -66,6 +67,9 @@ def open_file(txn: Transaction, call: Call, request: ns.OpenFileRequest) -> ns.O
             gateway = request.process.gateway
             floating = bool(gateway) and exported.is_floating(txn, found.info.id)
             leases.refuse_writers(txn, found, call.clock, gateway, floating=floating)
+        if request.shares and not tree.is_snapshot(found.info):
+            hosts.refuse_sharing(txn, found.info)
+            hosts.outdate(txn, found.info.id)
         record = leases.begin(
             txn,
             found,

@@ -32,6 +32,7 @@ from gateway.mds.volumes import (
     block_sizes,
     exported,
     former_exports,
+    hosts,
     states,
     tree,
 )
@@ -176,6 +177,17 @@ def _index(txn: Transaction, iqn: str, before: Iterable[int], after: Iterable[in
         txn.put(Space.EXPORTED_FILES, u64(file_id) + iqn.encode(), b"")
 
 
+def _forget_hosts(
+    txn: Transaction, stored: st.StoredExport, new: iscsi_pb2.ExportRecord | None
+) -> None:
+    """Of the volumes that the new record no longer has."""
+    kept = {lun.volume for lun in new.luns} if new is not None else ()
+    luns = parse(iscsi_pb2.ExportRecord, stored.record).luns
+    for lun, file_id in zip(luns, stored.file_ids, strict=True):
+        if lun.volume not in kept and not lun.read_only:
+            hosts.forget_outdated(txn, file_id)
+
+
 def fill_file_ids(txn: Transaction) -> None:
     """Schema 1 to 2: records had no ids of their volumes, and nobody saw to it that these exist.
     One that is gone has the id 0 until the record is changed."""
@@ -251,6 +263,7 @@ def put(txn: Transaction, caller: Caller, request: ex.PutExportRequest) -> ex.Pu
     _apply_block_sizes(txn, record, stored)
     if stored is not None:
         former_exports.remember(txn, stored, record)
+        _forget_hosts(txn, stored, record)
     _index(txn, record.iqn, stored.file_ids if stored is not None else (), file_ids)
     revision = add_u64(txn, Space.COUNTERS, exported.REVISION, 1)
     owner = stored.owner if stored is not None else caller.owner
@@ -278,6 +291,7 @@ def delete(txn: Transaction, caller: Caller, iqn: str, expected_revision: int) -
     if stored is None or stored.revision != expected_revision:
         raise _conflict(iqn, stored)
     former_exports.remember(txn, stored, None)
+    _forget_hosts(txn, stored, None)
     _index(txn, iqn, stored.file_ids, ())
     txn.delete(Space.EXPORTS, iqn.encode())
     revision = add_u64(txn, Space.COUNTERS, exported.REVISION, 1)

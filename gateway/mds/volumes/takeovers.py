@@ -3,7 +3,7 @@
 
 from gateway.mds.store import Transaction
 from gateway.mds.store.refusal import RefusalError
-from gateway.mds.volumes import epochs, leases
+from gateway.mds.volumes import epochs, hosts, leases
 from gateway.mds.volumes.tree import full_path
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
@@ -45,7 +45,13 @@ def _check_takeover(
             ns.kEpochTooOld,
             f"{full_path(txn, info)} is being written by a client that opened it later",
         )
+    if not (request.force or _is_gateway(record)):
+        hosts.refuse_takeover(txn, info)
     return True
+
+
+def _is_gateway(record: st.SessionRecord | None) -> bool:
+    return record is not None and bool(record.process.gateway)
 
 
 def _names_predecessor(request: ns.IncreaseFileEpochRequest) -> bool:
@@ -76,6 +82,8 @@ def take_over(
     writers = [*(info.writers if _names_predecessor(request) else ()), request.opening]
     number = record.number if record is not None and request.numbered else 0
     epochs.raise_epoch(txn, info, number, writers)
+    if not _is_gateway(record):
+        hosts.outdate(txn, info.id)
     if record is not None:
         record.epoch = info.epoch
         leases.put(txn, record)

@@ -3,6 +3,7 @@
 // None of tgtd's own handlers for disks is used. Of 1.0.85's, UNMAP always answers with an error,
 // WRITE SAME overflows at 4 GiB, COMPARE AND WRITE is switched off and not atomic, GET LBA STATUS
 // looks at a local file, and reservations are forgotten with the session.
+#include "frontends/tgt/commands/admission.h"
 #include "frontends/tgt/commands/copy.h"
 #include "frontends/tgt/commands/medium.h"
 #include "frontends/tgt/commands/reservation_commands.h"
@@ -81,10 +82,7 @@ static const struct bs_extension disk_extension = {
     .opcode_count = sizeof(opcodes) / sizeof(opcodes[0]),
 };
 
-// They stop in reverse order. The first one waits for IO that the second one leaves in flight.
+// They stop in reverse order. The shared state waits for IO that a copy leaves in flight.
 const struct bs_extension *const bs_extensions[] = {
-    &lun_state_extension,
-    &copy_extension,
-    &disk_extension,
-    NULL,
+    &admission_extension, &lun_state_extension, &copy_extension, &disk_extension, NULL,
 };

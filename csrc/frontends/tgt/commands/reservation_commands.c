@@ -286,7 +286,8 @@ static void end_drop(struct lun_state_change *change, struct bs_status status) {
 static void drop_ended_reserve(struct lun_state *state) {
     reservation_state *now = &state->now->reservations;
     if (!now->has_reserved_by || now->reserved_port != state->lun->options.port ||
-        host_reserver(state->lun) != 0 || state->making != NULL)
+        host_reserver(state->lun) != 0 ||
+        (state->making != NULL && !state->making->forbids_nothing))
         return;
     struct lun_state_change *change = calloc(1, sizeof(*change));
     if (change == NULL)

@@ -22,6 +22,7 @@ enum {
     SCSI_COMMAND = 0x01,
     TASK_MANAGEMENT = 0x02,
     TEXT = 0x04,
+    LOGOUT = 0x06,
     NOP_IN = 0x20,
     SCSI_ANSWER = 0x21,
     TASK_MANAGEMENT_ANSWER = 0x22,
@@ -34,6 +35,7 @@ enum {
     ABORT_TASK = 1,
     ABORT_TASK_SET = 2,
     LUN_RESET = 5,
+    CLOSE_SESSION = 0, // the reason of a logout
 };
 
 // A write that has no answer yet.
@@ -61,6 +63,7 @@ struct flow {
     unsigned asked;  // writes
     uint32_t window; // MaxCmdSN as it was told
     bool closed;     // it stands still
+    bool logout;
     bool management; // a task management request has arrived
     struct flow_management request;
     uint8_t texts[TEXTS_MAX][FLOW_HEADER];
@@ -207,6 +210,7 @@ static bool take(struct flow *flow, const uint8_t *header) {
         memcpy(flow->request.lun, header + 8, sizeof(flow->request.lun));
         take_abort(flow, header);
     }
+    flow->logout |= opcode == LOGOUT && (header[1] & ~FINAL) == CLOSE_SESSION;
     if (opcode == TEXT) {
         if (flow->text_count == TEXTS_MAX || header[4] != 0) { // it has no additional headers
             return false;
@@ -264,6 +268,16 @@ unsigned flow_take_silent_nops(struct flow *flow) {
     unsigned count = flow->silent_nops;
     flow->silent_nops = 0;
     return count;
+}
+
+uint16_t flow_session(const struct flow *flow) {
+    return flow->session;
+}
+
+bool flow_take_logout(struct flow *flow) {
+    bool arrived = flow->logout;
+    flow->logout = false;
+    return arrived;
 }
 
 bool flow_take_management(struct flow *flow, struct flow_management *out) {

@@ -40,6 +40,12 @@ unsigned flow_take_silent_nops(struct flow *flow);
 bool flow_take_text(struct flow *flow, const uint8_t header[FLOW_HEADER],
                     uint8_t request[FLOW_HEADER]);
 
+// The session's TSIH.
+uint16_t flow_session(const struct flow *flow);
+
+// Returns whether the initiator has asked to close its session since the last call.
+bool flow_take_logout(struct flow *flow);
+
 struct flow_management {
     uint16_t session; // TSIH
     bool is_reset;    // LOGICAL UNIT RESET of `lun`

@@ -75,6 +75,21 @@ void bs_clients_expect_management(const struct flow_management *request) {
     }
 }
 
+void bs_clients_session_changed(uint64_t logs_out) {
+    CG_LIST_FOREACH (node, &clients) {
+        struct bs_client *client = CG_CONTAINER_OF(node, struct bs_client, node);
+        CG_LIST_FOREACH (one, &client->luns) {
+            struct bs_lun *lun = CG_CONTAINER_OF(one, struct bs_lun, node);
+            for (unsigned i = 0; lun->opened && bs_extensions[i] != NULL; i++) {
+                if (bs_extensions[i]->session_changed != NULL) {
+                    bs_extensions[i]->session_changed(lun, logs_out);
+                }
+            }
+        }
+        bs_client_kick(client);
+    }
+}
+
 static void progress(struct bs_client *client) {
     if (client->management_due) {
         client->management_due = false;
@@ -127,7 +142,7 @@ static void on_time(int fd, int events, void *data) {
         struct bs_lun *lun = CG_CONTAINER_OF(node, struct bs_lun, node);
         busy |= lun->opened && bs_reach_check(lun);
         busy |= lun->opened && bs_pursuit_check(lun);
-        busy |= !cg_list_empty(&lun->resets);
+        busy |= !cg_list_empty(&lun->resets) || lun->awaits_hosts;
         busy |= lun->volume == NULL && !lun->retired; // the open is retried
     }
     // A module that is not preloaded does not see requests arrive.

@@ -33,6 +33,9 @@ void bs_client_watch(struct bs_client *client);
 // would lose them, and the new one before tgtd waits for events again.
 void bs_clients_expect_management(const struct flow_management *request);
 
+// Calls bs_extension.session_changed for all LUNs.
+void bs_clients_session_changed(uint64_t logs_out);
+
 // Whether the client has another LUN that is open.
 bool bs_client_serves_others(const struct bs_lun *lun);
 

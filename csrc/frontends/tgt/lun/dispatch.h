@@ -53,6 +53,8 @@ struct bs_extension {
     bool (*failed)(struct bs_lun *lun, int error, struct bs_status *status);
     // The core made progress: also when nothing arrives for this LUN. Must be cheap.
     void (*progress)(struct bs_lun *lun);
+    // A session has begun or ended, or the session `logs_out` (else BS_NO_NEXUS) asks to log out.
+    void (*session_changed)(struct bs_lun *lun, uint64_t logs_out);
     // TPGS field of standard INQUIRY data, bits 4 and 5 of byte 5.
     uint8_t inquiry_tpgs;
     const struct bs_opcode *opcodes;

@@ -138,6 +138,10 @@ bool host_initiator_port(const struct bs_lun *lun, uint64_t session,
                          char name[RESERVATION_NAME_SIZE]);
 bool host_knows_initiator_ports(void);
 
+// The initiator's IP address, or "?".
+#define HOST_ADDRESS_SIZE 48
+void host_session_address(uint64_t session, char address[HOST_ADDRESS_SIZE]);
+
 // Queue the unit attention 06/`code` (ASC << 8 | ASCQ) for one session, or for all but `except`.
 void host_attention(struct bs_lun *lun, uint64_t session, uint16_t code);
 void host_attention_for_others(struct bs_lun *lun, uint64_t except, uint16_t code);

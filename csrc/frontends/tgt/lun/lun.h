@@ -70,6 +70,7 @@ struct bs_lun {
     bool out_of_reach;   // the store, as initiators are told
     bool served_elsewhere; // another gateway could serve the volume; an extension says so
     bool active;           // this gateway is active/optimized; an extension says so
+    bool awaits_hosts;     // the client's timer must run; an extension says so
     bool only_path;        // see bs_lun_refusal; an extension says so
     // Set by an extension, monotonic: since when its own requests have had no reply (0: they have),
     // and when a REGISTER last arrived.

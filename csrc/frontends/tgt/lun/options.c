@@ -28,6 +28,7 @@ enum option {
     OPTION_UUID,
     OPTION_WAIT,
     OPTION_FLOATING,
+    OPTION_SHARED,
     OPTION_COUNT,
 };
 
@@ -48,6 +49,7 @@ static const char *const names[OPTION_COUNT] = {
     [OPTION_UUID] = "uuid",
     [OPTION_WAIT] = "wait",
     [OPTION_FLOATING] = "floating",
+    [OPTION_SHARED] = "shared",
 };
 
 struct parser {
@@ -181,6 +183,8 @@ static int set(const struct parser *parser, enum option option, const char *valu
         return set_flag(parser, key, value, &out->wait);
     case OPTION_FLOATING:
         return set_flag(parser, key, value, &out->floating);
+    case OPTION_SHARED:
+        return set_flag(parser, key, value, &out->shared);
     case OPTION_LUN_0:
         return set_flag(parser, key, value, &out->lun_0);
     case OPTION_UUID:
@@ -211,7 +215,7 @@ static int parse_one(struct parser *parser, char *pair) {
     return refuse(parser, -EINVAL,
                   "unknown option %s=: valid options are mds, owner, password-file, timeout, "
                   "block, read-only, thin, gateway, group, port, standby, lun-0, identity, uuid, "
-                  "wait, floating",
+                  "wait, floating, shared",
                   pair);
 }
 

@@ -11,6 +11,7 @@
 //                                 plus the grace period of the volume's engine)
 //   block=512|4096                logical block size (default 512, physical 4096)
 //   read-only=yes|no              write-protected
+//   shared=yes|no                 admit several hosts at once (default no)
 //   thin=yes|no                   thin provisioned: UNMAP and WRITE SAME with UNMAP (default yes)
 //   gateway=NAME                  this gateway, equal for all its targets (default: the host name)
 //   group=N                       target port group, 1 to 65535 (default 1)
@@ -43,6 +44,7 @@ struct bs_options {
     uint16_t group;
     uint16_t port;
     bool read_only;
+    bool shared;
     bool thin;
     bool standby;
     bool floating;

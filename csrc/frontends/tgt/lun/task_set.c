@@ -61,6 +61,34 @@ static bool is_aborted(struct scsi_cmd *cmd) {
     return host_is_marked(cmd) || host_is_orphaned(cmd);
 }
 
+static void dispatch_later(struct bs_lun *lun, struct scsi_cmd *cmd) {
+    // A command that was started may be freed already, so the counter decides.
+    unsigned started = lun->started;
+    int status = bs_dispatch_now(lun, cmd);
+    if (lun->started == started) {
+        host_complete(cmd, status);
+    }
+}
+
+bool bs_task_is_abandoned(const struct bs_command *command) {
+    return bs_internal_of(command->cmd) == NULL && is_aborted(command->cmd);
+}
+
+void bs_task_restart(struct bs_command *command) {
+    struct bs_lun *lun = command->lun;
+    struct scsi_cmd *cmd = command->cmd;
+    if (bs_internal_of(cmd) != NULL) {
+        bs_command_end(command, (struct bs_status){.status = SAM_BUSY});
+    } else if (is_aborted(cmd)) {
+        bs_command_end(command, BS_ABORTED);
+    } else {
+        bs_command_release(command);
+        lun->running--;
+        lun->barriers -= is_barrier(cmd);
+        dispatch_later(lun, cmd);
+    }
+}
+
 void bs_task_set_resume(struct bs_lun *lun) {
     while (!cg_list_empty(&lun->deferred)) {
         struct scsi_cmd *cmd = host_command_of(lun->deferred.next);
@@ -68,12 +96,7 @@ void bs_task_set_resume(struct bs_lun *lun) {
             return;
         }
         cg_list_remove(host_node(cmd));
-        // A command that was started may be freed already, so the counter decides.
-        unsigned started = lun->started;
-        int status = bs_dispatch_now(lun, cmd);
-        if (lun->started == started) {
-            host_complete(cmd, status);
-        }
+        dispatch_later(lun, cmd);
     }
 }
 

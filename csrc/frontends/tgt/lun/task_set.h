@@ -4,7 +4,7 @@
 #ifndef CG_FRONTENDS_TGT_TASK_SET_H
 #define CG_FRONTENDS_TGT_TASK_SET_H
 
-#include "frontends/tgt/lun/lun.h"
+#include "frontends/tgt/lun/command.h"
 
 // Returns true if `cmd` must wait for other commands. bs_task_set_resume then runs it later.
 bool bs_task_defer(struct bs_lun *lun, struct scsi_cmd *cmd);
@@ -25,5 +25,12 @@ void bs_task_set_abort_unstarted(struct bs_lun *lun, uint64_t nexus_id);
 // Aborts the commands that a task management request has marked, and completes the request. Also
 // aborts the IO of sessions that have ended.
 void bs_task_set_abort_marked(struct bs_lun *lun);
+
+// Whether a command that has begun is to be aborted, or has lost its session.
+bool bs_task_is_abandoned(const struct bs_command *command);
+
+// Dispatches a command again that an extension has begun only to make it wait. An internal command
+// ends with BUSY instead.
+void bs_task_restart(struct bs_command *command);
 
 #endif

@@ -20,6 +20,7 @@ _Static_assert(WIRE_SIZE(LunState, groups) == LUN_GROUPS_MAX * sizeof(copygate_i
         memcpy((to)->active_gateway, (from)->active_gateway, LUN_GATEWAY_SIZE);                    \
         (to)->active_epoch = (from)->active_epoch;                                                 \
         (to)->resets = (from)->resets;                                                             \
+        (to)->hosts = (from)->hosts;                                                               \
         (to)->reservations.generation = (from)->reservations.generation;                           \
         (to)->reservations.has_type = (from)->reservations.has_type;                               \
         (to)->reservations.type = (from)->reservations.type;                                       \
@@ -78,6 +79,7 @@ bool lun_shared_encode(const lun_shared_state *state, uint8_t *out, size_t size,
     COPY_LUN_FIELDS(&wire, state);
     wire.has_active_epoch = state->has_active_gateway;
     wire.has_resets = state->resets != 0;
+    wire.has_hosts = true;
     wire.has_reservations = true;
     wire.reservations.registrations = (pb_callback_t){
         .funcs.encode = encode_registrations, .arg = (void *)(uintptr_t)&state->reservations};

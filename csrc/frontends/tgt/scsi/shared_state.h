@@ -5,6 +5,7 @@
 #ifndef COPYGATE_TGT_SHARED_STATE_H
 #define COPYGATE_TGT_SHARED_STATE_H
 
+#include "frontends/tgt/scsi/hosts.h"
 #include "frontends/tgt/scsi/reservation.h"
 
 enum { LUN_GROUPS_MAX = 16, LUN_GATEWAY_SIZE = 256 };
@@ -16,6 +17,7 @@ typedef struct {
     char active_gateway[LUN_GATEWAY_SIZE];
     uint64_t active_epoch;
     uint32_t resets;
+    lun_hosts hosts;
     reservation_state reservations; // last, so that its unused registrations are never touched
 } lun_shared_state;
 

@@ -97,7 +97,8 @@ static bool submit_set(struct lun_state *state) {
         .buffer = state->set_buffer,
         .capacity = CG_STATE_LIMIT,
         .epoch = change->epoch,
-        .timeout_ms = change->command != NULL ? bs_command_remaining_ms(change->command) : 0,
+        .timeout_ms =
+            change->command != NULL ? bs_command_remaining_ms(change->command) : change->timeout_ms,
         .done = on_set,
         .user = state,
     };

@@ -14,6 +14,7 @@
 //   change.c   changes, one at a time, by compare-and-set
 //   resets.c   passes resets on to the active gateway
 //   role.c     runs the state machine: opens the volume, takes it over, retires the LUN
+//   presence.c stores which hosts are logged in (presence.h)
 //
 // The core's callbacks only record what has happened. lun_state_advance acts on it, and must be
 // called after each cg_client_progress.
@@ -42,6 +43,7 @@ struct lun_state_change {
     struct lun_state *state;
     struct bs_command *command; // that asked for it, or NULL; its `argument` is the change
     uint64_t epoch;             // not 0: only for the owner with this epoch
+    uint32_t timeout_ms;        // without a command; 0: the core's default
     bool forbids_nothing;       // it is enough that it is kept: others may hear of it later
     bool kept;                  // it was, but the volume's writer does not hear of it
     bool aborted;               // its command was; it is not applied again

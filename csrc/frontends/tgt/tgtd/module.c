@@ -59,9 +59,7 @@ static bool lu_become_first(struct scsi_lu *lu) {
 
 static int32_t lu_open(struct scsi_lu *lu, char *path, int *fd, uint64_t *size) {
     struct bs_lun *lun = bs_lun_of(lu);
-    if (!lun->options.wait) {
-        cg_mds_name_gateway(lun->options.gateway);
-    }
+    cg_mds_name_gateway(lun->options.gateway);
     int result = bs_lun_open(lun, path);
     if (result == 0 && lun->options.lun_0 && !lu_become_first(lu)) {
         bs_lun_close(lun);

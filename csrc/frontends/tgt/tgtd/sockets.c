@@ -111,6 +111,7 @@ static void end(int fd) {
         flow_destroy(session->flow);
         free(session->text);
         free(session);
+        bs_clients_session_changed(BS_NO_NEXUS);
     }
 }
 
@@ -133,6 +134,7 @@ void bs_session_begin(int fd, const uint8_t *login, const struct negotiation *ne
         end(fd);
         shutdown(fd, SHUT_RDWR);
     }
+    bs_clients_session_changed(BS_NO_NEXUS);
     // tgtd has corked the socket for its last login response.
     (void)syscall(SYS_setsockopt, fd, IPPROTO_TCP, TCP_CORK, &(int){0}, sizeof(int));
 }
@@ -143,6 +145,14 @@ bool bs_session_cork(int fd, bool on) {
         buffers_end_pdu(fd);
     }
     return session != NULL;
+}
+
+void host_session_address(uint64_t session, char address[HOST_ADDRESS_SIZE]) {
+    int fd = highest_session;
+    while (fd >= 0 && (sessions[fd] == NULL || flow_session(sessions[fd]->flow) != session)) {
+        fd--;
+    }
+    (void)bs_address_of(fd, true, address, HOST_ADDRESS_SIZE);
 }
 
 void bs_sessions_close(const char *target) {
@@ -240,6 +250,9 @@ CG_API ssize_t read(int fd, void *data, size_t length) {
         return 0; // as if it had closed the connection
     }
     bs_events_keep_writing(fd, flow_take_silent_nops(session->flow));
+    if (flow_take_logout(session->flow)) {
+        bs_clients_session_changed(flow_session(session->flow));
+    }
     struct flow_management request;
     if (flow_take_management(session->flow, &request)) {
         bs_clients_expect_management(&request);
