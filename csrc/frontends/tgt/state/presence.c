@@ -243,6 +243,9 @@ struct lun_session *lun_presence_session(struct lun_presence *presence, uint64_t
 void lun_presence_list(struct lun_presence *presence, struct lun_session *session) {
     session->listed = true;
     session->host.generation = presence->hosts.generation;
+    // The claim displaces nobody, and the host's first write then need not wait for the MDS.
+    if (presence->hosts.hosts_count == 0 && !presence->state->lun->options.shared)
+        lun_presence_claim(presence, session->host.name);
     note_request(presence);
 }
 
