@@ -46,7 +46,8 @@ def missing() -> str | None:
 class Lun:
     """A logical unit: `path` is the volume's name (the file's, for tgtd's own backing stores).
 
-    `options` are the module's (without `mds`), `parameters` those of tgtadm's update.
+    `options` are the module's (without `mds`), `parameters` those of tgtadm's update. It is
+    shared unless they say otherwise.
     """
 
     path: str
@@ -130,7 +131,7 @@ class Target:
         words += ["--lun", str(lun.number), "-b", lun.path, "--bstype", lun.bstype]
         options = dict(lun.options)
         if lun.bstype == "copygate":
-            options = {"mds": self.mds, **options}
+            options = {"mds": self.mds, "shared": "yes", **options}
         if options:
             words += ["--bsopts", ";".join(f"{key}={value}" for key, value in options.items())]
         self.tgtadm(*words)

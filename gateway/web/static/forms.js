@@ -3,7 +3,7 @@
 // Sends forms to the API, and shows their equivalent commands. A form has one or more steps:
 //
 //   data-request  "METHOD /path"
-//   data-body     the values to send; NAME[] is sent as a list
+//   data-body     the values to send; NAME[] is sent as a list, and NAME! even if it is false
 //   data-command  the command; a part in brackets is left out if its value is empty
 //   data-unless   NAME=VALUE, for which the step is skipped
 //
@@ -85,8 +85,8 @@ function applyOption(select) {
 async function send(step, values) {
   const [method, path] = step.dataset.request.split(" ");
   const body = {};
-  for (const [, name, isList] of (step.dataset.body ?? "").matchAll(/(\w+)(\[\])?/g)) {
-    if (values[name]) body[name] = isList ? [values[name]] : values[name];
+  for (const [, name, isList, always] of (step.dataset.body ?? "").matchAll(/(\w+)(\[\])?(!)?/g)) {
+    if (values[name] || always) body[name] = isList ? [values[name]] : values[name];
   }
   const options = { method, headers: { "Content-Type": "application/json" }, body: JSON.stringify(body) };
   const response = await fetch(base + fill(path, values, inUrl), options).catch(() => null);
