@@ -188,5 +188,5 @@ def explain_export(path: str, iqn: str, operation: Operation) -> str:
     """The reason for refusing an operation on an exported volume or snapshot, and what to do."""
     text = f"{path} is exported over iSCSI by {iqn}; unexport it first: copygate iscsi unexport"
     if operation is Op.REWRITE:
-        return f"{text} {path}, or take the disk offline on its hosts and use --take-over"
+        return f"{text} {path}, or disconnect its hosts and use --take-over"
     return f"{text} {path}"

@@ -126,6 +126,9 @@ static bool is_overdue(const struct lun_presence *presence) {
 }
 
 static void compute_hosts(struct lun_presence *presence) {
+    const struct lun_state *state = presence->state;
+    // A host that sends nothing may still have a cache from a release that listed no hosts.
+    bool lists_all = state->lun->options.shared && state->owner && state->known;
     lun_hosts *hosts = &presence->hosts;
     *hosts = presence->stored;
     for (unsigned i = 0; i < hosts->hosts_count; i++) {
@@ -140,7 +143,12 @@ static void compute_hosts(struct lun_presence *presence) {
     for (size_t i = 0; i < presence->session_count; i++) {
         struct lun_session *session = &presence->sessions[i];
         session->may_read = session->may_write = false;
-        session->listed |= hosts_find(hosts, session->host.name) != NULL;
+        if (hosts_find(hosts, session->host.name) != NULL) {
+            session->listed = true;
+        } else if (lists_all && !session->listed) {
+            session->listed = true;
+            session->host.generation = hosts->generation;
+        }
         if (counts(session)) {
             hosts_merge(hosts, &session->host);
             session->host.generation = hosts_find(hosts, session->host.name)->generation;

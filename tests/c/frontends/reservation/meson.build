@@ -1,4 +1,4 @@
-foreach name : ['reservation', 'reservation_model', 'alua']
+foreach name : ['reservation', 'reservation_model', 'alua', 'hosts']
   test('tgt-' + name,
     executable('test_tgt_' + name, 'test_' + name + '.c',
       dependencies: [tgt_pure_dep, cmocka_dep]),
