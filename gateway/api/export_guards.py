@@ -5,7 +5,7 @@ import time
 from collections.abc import Set
 
 from gateway import cancellation
-from gateway.api import export_state
+from gateway.api import export_connections, export_state
 from gateway.base.session import Session
 from gateway.client._requests import logins_request
 from gateway.errors import BusyError
@@ -28,7 +28,9 @@ type Hosts = dict[str, set[str] | None]
 
 def check_change(session: Session, change: records.Change) -> None:
     """Raises BusyError for a block size that does not suit the content, and if a host that is
-    logged in would lose its disk or the right to write it."""
+    logged in would lose its disk or the right to write it, also through the end of a sharing."""
+    if change.shared is False and not change.read_only:
+        export_connections.check_exclusive(session, change.volume)
     if change.block_size is not None:
         block_size.check_change(session, change.volume, change.block_size)
     record = records.choose((entry.record for entry in list_exports(session)[1]), change)

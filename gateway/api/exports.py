@@ -237,8 +237,6 @@ class Exports:
                     "a snapshot is always read-only", hint="clone it, and export the clone"
                 )
             change = replace(change, read_only=True)
-        if shared is False and not change.read_only:
-            export_connections.check_exclusive(session, change.volume)
         if gateway is not None:
             self._check_gateway(gateway)
         if not force:

@@ -60,7 +60,7 @@ def pair(iscsi, gateways):
 
 def test_no_gateway_serves_a_partial_rollback(stack, iscsi, pair):
     def read(portal):
-        with RawSession(portal, IQN) as session:
+        with RawSession(portal, IQN, initiator="iqn.2026-11.test:new") as session:
             return session.run(scsi.read16(0, 8), in_length=4096).data
 
     def interrupt(_):
@@ -152,6 +152,8 @@ def test_replacement_gateway_reports_each_group_once(stack, gateways, pair):
 
 def test_host_on_a_standby_is_a_fault_until_the_lun_can_follow_it(stack, pair):
     (first, active), (_, standby) = pair
+    first.command("export", "a", "--shared")
+    wait_until(lambda: states(first) == ["active", "standby"], "both gateways")
     with (
         RawSession(active, IQN, initiator="iqn.2026-11.test:x") as served,
         RawSession(standby, IQN, initiator="iqn.2026-11.test:y") as stranded,

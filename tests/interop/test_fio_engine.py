@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The fio engine, in the installed fio. `make fio-engine` builds it."""
 
+import contextlib
 import json
 import re
 import shutil
@@ -8,7 +9,9 @@ import signal
 import subprocess
 
 import pytest
-from support import libnbd
+from support import libnbd, scsi
+from support.iscsi_service import PREFIX, Iscsi
+from support.raw_iscsi import RawSession
 from support.stack import SHORT_LEASE_S, Stack
 from support.tools import CLEAN_ENV, ROOT, fio, run, same, which
 from support.waiting import LIMIT_S, wait_until
@@ -214,6 +217,18 @@ def test_a_writer_keeps_its_volume_unless_the_job_takes_it_over(disk):
     jobs(disk, "--name=job", "--rw=write", "--size=1M", "--take_over=1")
     with pytest.raises(libnbd.nbd.Error):
         writer.pwrite(b"fenced", 0)
+
+
+def test_an_iscsi_host_keeps_its_volume_unless_the_job_takes_it_over(disk):
+    with contextlib.closing(Iscsi(disk)) as gateway:
+        gateway.daemon.start()
+        with RawSession(gateway.export("disk")["portals"][0], f"{PREFIX}:disk") as host:
+            assert host.run(scsi.write16(0, 1), bytes(512)).status == scsi.GOOD
+            assert "in use over iSCSI" in refusal(disk, "--rw=write", "--size=1M", "--shared=1")
+            assert "take_over=1" in refusal(disk, "--rw=write", "--size=1M")
+            jobs(disk, "--name=job", "--rw=write", "--size=1M", "--take_over=1")
+            gateway.command("take", "disk")
+            assert host.run(scsi.read16(0, 1), in_length=512).status == scsi.RESERVATION_CONFLICT
 
 
 @pytest.mark.shared_stack

@@ -8,11 +8,12 @@ import pytest
 from support import raw_iscsi as raw
 from support import scsi
 from support.iscsi_targets import Targets
-from support.mds_requests import raise_epoch
 from support.process import says
 from support.raw_iscsi import RawSession
 from support.stack import hanging
 from support.waiting import wait_until
+
+from gateway.proto import nameserver2_pb2 as ns
 
 NEVER = "3600"
 KEY_A, KEY_B = 0xA, 0xB
@@ -283,9 +284,11 @@ def _stop(cluster):
 
 
 def _fail_to_take_over(cluster):
-    """As a takeover that fails after its probe: the epoch is raised, but not confirmed."""
+    """As a gateway's takeover that fails after its probe: the epoch is raised, not confirmed."""
+    ours = {"fileName": "/disk", "sessionID": "0" * 32}
     with cluster.stack.new_session() as session:
-        session.run(lambda mds: raise_epoch(mds, "/disk"))
+        session.call(ns.OpenFileRequest(process=ns.ClientProcess(gateway="third"), **ours))
+        session.call(ns.IncreaseFileEpochRequest(**ours))
     wait_until(lambda: says(cluster.target.log, "LUN 1 is standby"), "the end of the writer")
 
 

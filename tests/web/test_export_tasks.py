@@ -81,6 +81,21 @@ def test_first_export_for_windows_succeeds_with_the_proposed_values(page, cluste
     expect(page.locator("#list")).to_contain_text("not served")
 
 
+def test_second_host_is_shown_and_the_disk_can_be_shared(page, cluster, start_gateway):
+    gate = start_gateway(1)
+    secret = _export(page)
+    with gate.log_in(secret) as first:
+        assert _size(first)
+        with gate.log_in(secret, initiator=OTHER) as second:
+            assert second.execute(scsi.test_unit_ready()).status == scsi.RESERVATION_CONFLICT
+        expect(page.locator("#sessions")).to_contain_text(OTHER)
+        expect(page.locator("#sessions")).to_contain_text("iscsi export /sql --shared")
+    for hosts in ("Several at once", "One at a time"):
+        with dialog(page, "sharing"):
+            pass
+        expect(page.locator("#target")).to_contain_text(hosts)
+
+
 def test_form_exports_on_all_gateways_unless_one_is_chosen(page, cluster, start_gateway):
     gates = [start_gateway(number) for number in (1, 2, 3)]
     follow(page, "Connect")
