@@ -59,7 +59,8 @@ class _OnePath:
 class Initiator:
     """The model of Windows with a path to each gateway, or a host with one path to the first.
 
-    The three disks are LUNs of one target.
+    The three disks are LUNs of one target. Of each host's volume and clone, one is shared and the
+    other exclusive.
     """
 
     def __init__(self, site, name, timers):
@@ -74,10 +75,12 @@ class Initiator:
         return f"{self._site.network.address(gateway)}:3260"
 
     def _export(self):
+        shared = "clone" if self.name == "windows" else "volume"
         for gateway in self._site.gateways:
             for lun, kind in enumerate(KINDS, 1):
                 words = ["export", volume_name(self.name, kind), "--iqn", self._target, "--512e"]
                 words += ["--lun", lun, "--gateway", gateway, "--portal", self._portal(gateway)]
+                words += ["--shared"] * (kind == shared)
                 self._site.iscsi(gateway, *words, "--allow-remote", "--acl", self._iqn)
 
     @property

@@ -36,6 +36,9 @@ async def _probe(client, column, fault):
         await _expect(volume, places.hole, _ZEROS)
     elif column in ("clone", "snapshot"):
         await _expect(volume, places.cold, content(ORIGIN, places.cold))
+        if column == "clone":  # so that a shared and an exclusive LUN are both overwritten
+            await volume.write(0, content("clone", fault))
+            await _expect(volume, 0, content("clone", fault))
     elif column == "trim":
         await volume.trim(places.hole + BLOCK, BLOCK)
         await volume.trim(places.trimmed, BLOCK)
