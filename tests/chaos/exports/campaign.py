@@ -44,10 +44,12 @@ def run_step(site, hosts, step, before):
             confirmed = run_command(site, hosts, step, before)
         elif step.action == "activate":
             hosts.activate(step, before)
-        else:
+        elif step.action not in ("handover", "connect"):
             getattr(site, step.action)(step, before)
         if step.action == "outage":
             hosts.suffer_outage(step, state)
+    if step.action in ("handover", "connect"):  # they need all sessions to end, so nobody watches
+        getattr(hosts, step.action)(step, before)
     if confirmed:
         hosts.check_withdrawals(before, state)
         check_refusals(site, before, state)

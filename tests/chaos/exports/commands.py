@@ -58,7 +58,8 @@ def check_records(site, state):
     found = {
         export["iqn"]: {
             "luns": {
-                u["lun"]: (u["volume"], u["block_size"], u["read_only"]) for u in export["luns"]
+                u["lun"]: (u["volume"], u["block_size"], u["read_only"], not u["shared"])
+                for u in export["luns"]
             },
             "gateways": {g["gateway"]: (g["group"], set(g["portals"])) for g in export["gateways"]},
             "acl": set(export["acl"]),
@@ -79,10 +80,11 @@ def check_records(site, state):
 
 
 def _record(site, state, target):
-    volumes = {number: state.volumes[lun.uid] for number, lun in target.luns.items()}
     return {
         "luns": {
-            n: (f"/{v.name}", v.block_size, target.luns[n].read_only) for n, v in volumes.items()
+            number: (f"/{volume.name}", volume.block_size, lun.read_only, lun.is_exclusive)
+            for number, lun in target.luns.items()
+            for volume in [state.volumes[lun.uid]]
         },
         "gateways": {
             name: (path.group, set(map(site.expand, path.portals)))

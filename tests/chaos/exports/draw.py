@@ -29,7 +29,7 @@ KINDS = {
     "export": 24, "join": 8, "add-gateway": 8, "unexport": 9, "take": 5, "activate": 2,
     "resize": 2, "list": 4, "sessions": 2, "connect-script": 2,
     "up": 3, "stop": 3, "serve": 20, "replace": 2, "crash": 2,
-    "outage": 3, "recover": 20, "blocklist": 1, "nbd": 5,
+    "outage": 3, "recover": 20, "blocklist": 1, "nbd": 5, "handover": 4, "mark": 4,
     "create": 1, "copy": 3, "rename": 2, "delete": 1,
 }  # fmt: skip
 """Their weights. A kind that is impossible in the current state is drawn again."""
@@ -147,6 +147,7 @@ class _Drawer:
             + maybe(0.1, "--no-chap")
             + maybe(0.2, "--4kn", "--4kn", "--512e")
             + maybe(0.2, "--read-only", "--read-write", "--read-write")
+            + maybe(0.4, "--shared", "--shared", "--exclusive")
             + maybe(0.1, "--timeout 5", "--timeout 40", "--timeout forever")
             + maybe(0.1, "--group 1", "--group 2", "--group 7")
             + maybe(0.25, "--anyone", "--anyone", "--not-anyone")
@@ -213,6 +214,14 @@ class _Drawer:
 
     def activate(self):
         yield self._command(f"activate {self._volume(exported=True).name}", run_dir=False)
+
+    def mark(self):
+        volume = self._volume(exported=True)
+        is_shared = self.state.target_of(volume).lun_of(volume).shared
+        yield self._command(f"export {volume.name} {'--exclusive' if is_shared else '--shared'}")
+
+    def handover(self):
+        yield f"admin handover {self._volume(exported=True).name}" + self._maybe(0.3, "--drop")
 
     def resize(self):
         volume = self._volume(exported=True)
@@ -285,7 +294,8 @@ class _Drawer:
         if volume.nbd:
             yield f"admin disconnect {volume.name}" + self._maybe(0.3, "--kill")
         else:
-            yield f"admin connect {volume.name}"
+            force = self._maybe(0.4 * self.state.has_host(volume), "--force")
+            yield f"admin connect {volume.name}{force}"
 
     def create(self, name=None):
         pool = self._pick(("default", "fast", "ceph"))

@@ -117,6 +117,7 @@ def _set_lun(state, step, target, volume, earlier):
         volume.uid,
         volume.is_snapshot or step.switch("--read-only", "--read-write", lun.read_only),
         step.value("--timeout", lun.timeout),
+        step.switch("--shared", "--exclusive", lun.shared),
     )
     volume.block_size = 4096 if step.switch("--4kn", "--512e", volume.block_size > 512) else 512
 

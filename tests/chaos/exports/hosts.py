@@ -6,13 +6,14 @@ import itertools
 import struct
 import time
 
-from support import scsi
+from support import libnbd, scsi
 from support.libiscsi import IscsiError
 from support.libnbd import nbd
 from support.waiting import wait_until
 
 from chaos.exports import initiators
 from chaos.exports.access import discover
+from chaos.exports.caches import Caches
 from chaos.exports.initiators import BLOCK, NOT_SUPPORTED, admitted, execute, read, write
 from chaos.exports.site import IOPS
 from chaos.exports.state import FLOATING_PORTAL
@@ -64,12 +65,20 @@ class Hosts:
         self._stamps = itertools.count(1)
         self._contents = {}  # by volume: the last acknowledged write, and the failed ones since
         self._active = {}  # by volume and epoch: the gateway's name and run
+        self._caches = Caches()
         self.sessions = {}  # by target name and gateway name
         self.states = {}  # by target name, gateway name and LUN
 
     def close(self):
         while self.sessions:
             self.sessions.popitem()[1].drop()
+
+    def _end_sessions(self, target, *, log_out=True):
+        for key in [key for key in self.sessions if key[0] == target.iqn]:
+            session = self.sessions.pop(key)
+            initiators.log_out(session) if log_out else session.drop()
+        if log_out:
+            self._caches.log_out(target, admitted(target))
 
     def _sessions_of(self, state, volume):
         """The volume's LUN, and its sessions by gateway name."""
@@ -89,6 +98,36 @@ class Hosts:
         group = state.target_of(volume).paths[name].group
         answer = execute(sessions[name], number, *initiators.activation(group))
         assert answer.status == scsi.GOOD, f"SET TARGET PORT GROUPS: {answer}"
+
+    def handover(self, step, state):
+        """The host logs out, or with --drop only loses its connections. Another one then writes."""
+        volume = state.volume(step.name)
+        target = state.target_of(volume)
+        self._end_sessions(target, log_out="--drop" not in step)
+
+        def use():
+            with self._second_host(state, target) as sessions:
+                self._check_second_writer(target, volume, sessions)
+
+        eventually(use)
+
+    def connect(self, step, state):
+        """An NBD client gets the volume once the host has logged out, or with --force."""
+        volume = state.volume(step.name)
+        if "--force" in step:
+            self._site.take_over(volume.name)
+            self._caches.displace(volume.uid, None)
+        elif state.has_host(volume):
+            with contextlib.suppress(nbd.Error):
+                client = libnbd.connect(self._site.serve_nbd(volume))
+                try:
+                    client.pwrite(_FORBIDDEN, BLOCK)
+                finally:
+                    libnbd.close(client)
+                raise AssertionError(f"an NBD client has taken {volume.name} from its host")
+            self._site.end_nbd(volume.uid)
+            self._end_sessions(state.target_of(volume))
+        self._site.nbd_clients[volume.uid] = libnbd.connect(self._site.serve_nbd(volume))
 
     def suffer_outage(self, step, state):
         """Writes to the pool that is down. With --takeover, then tries to activate the standby."""
@@ -145,25 +184,33 @@ class Hosts:
             else:
                 assert volume.nbd, f"the NBD client still writes to {volume.name}"
                 self._contents[uid] = {data}
+                self._caches.displace(uid, None)
 
     def check_service(self, state):
         self.close()
         self.states = {}
+        for volume in state.volumes.values():
+            if not state.has_host(volume):
+                self._caches.doubt(volume.uid)
         for target in state.targets.values():
             eventually(lambda target=target: self._check_target(state, target))
 
     def _stamp(self, volume):
         return f"write {next(self._stamps)} to volume {volume.uid}".encode().ljust(BLOCK, b".")
 
+    def _paths(self, state, target):
+        """Each gateway, and from which machine a host reaches it at which addresses."""
+        if target.floating:
+            return [(holder_of(self._site, state), "admin", [FLOATING_PORTAL])]
+        return [(one, one.machine, state.addresses(target, one)) for one in state.serving(target)]
+
     def _check_target(self, state, target):
         # A gateway that has a peer and has lost a volume's pool may reject logins.
         may_reject = state.is_degraded(target) and len(target.paths) > 1
         sessions = {}
-        for gateway in [holder_of(self._site, state)] if target.floating else state.serving(target):
-            machine = "admin" if target.floating else gateway.machine
-            for address in (
-                [FLOATING_PORTAL] if target.floating else state.addresses(target, gateway)
-            ):
+        self._caches.log_in(target, admitted(target))
+        for gateway, machine, addresses in self._paths(state, target):
+            for address in addresses:
                 if old := self.sessions.pop((target.iqn, gateway.name), None):
                     old.drop()
                 session = initiators.rightful_login(self._site, machine, address, target)
@@ -180,9 +227,80 @@ class Hosts:
                 if target.floating:
                     portals = listed[target.iqn]
                     assert portals == [self._site.expand(f"{address},1")], f"{where}: {portals}"
-        for number, lun in target.luns.items():
-            if state.serving(target) and not state.is_down(lun.uid):
-                self._check_lun(state, target, number, sessions)
+        numbers = [
+            number
+            for number, lun in target.luns.items()
+            if state.serving(target) and not state.is_down(lun.uid)
+        ]
+        self._check_outdated(state, target, numbers, sessions)
+        for number in numbers:
+            self._check_lun(state, target, number, sessions)
+        if len(target.initiators) > 1 and not may_reject:
+            self._check_second_host(state, target, numbers)
+
+    def _check_outdated(self, state, target, numbers, sessions):
+        """A host that has missed another's write is refused. It then logs out, as advised."""
+        host, is_refused = admitted(target), False
+        for number in numbers:
+            volume = state.volumes[target.luns[number].uid]
+            what = f"LUN {number} of {target.iqn} ({volume.name})"
+            statuses = {read(session, number, volume).status for session in sessions.values()}
+            if self._caches.is_outdated(volume.uid, host):
+                assert scsi.GOOD not in statuses, f"{what} serves {host} after another's write"
+            if scsi.RESERVATION_CONFLICT in statuses:
+                is_refused = True
+                assert self._caches.may_be_outdated(volume.uid, host), f"{what} refuses {host}"
+        if is_refused:
+            self._end_sessions(target)
+            raise NotYetError(f"{target.iqn} still refuses {host} after a logout")
+
+    @contextlib.contextmanager
+    def _second_host(self, state, target):
+        """Yields its sessions by gateway name, and logs it out afterwards."""
+        host, sessions = target.initiators[1], {}
+        self._caches.log_in(target, host)
+        try:
+            for gateway, machine, addresses in self._paths(state, target):
+                for address in addresses[:1]:
+                    session = initiators.rightful_login(self._site, machine, address, target, host)
+                    expect(session, f"{host} cannot log in to {target.iqn} on {gateway.name}")
+                    sessions[gateway.name] = session
+            yield sessions
+        finally:
+            for session in sessions.values():
+                initiators.log_out(session)
+            self._caches.log_out(target, host)
+
+    def _check_second_host(self, state, target, numbers):
+        """Beside the first host, it can use only the shared and the read-only LUNs."""
+        with self._second_host(state, target) as sessions:
+            for number in numbers:
+                lun = target.luns[number]
+                volume = state.volumes[lun.uid]
+                if lun.read_only:
+                    for answer in (read(session, number, volume) for session in sessions.values()):
+                        expect(answer.status == scsi.GOOD, f"a second reader gets {answer}")
+                elif not volume.nbd:
+                    check = _check_refused if lun.is_exclusive else self._check_second_writer
+                    check(target, volume, sessions)
+
+    def _check_second_writer(self, target, volume, sessions):
+        number, host = target.number_of(volume), target.initiators[1]
+        what = f"LUN {number} of {target.iqn} ({volume.name}) for {host}"
+        answers = [(session, read(session, number, volume)) for session in sessions.values()]
+        active = [(session, answer) for session, answer in answers if answer.status == scsi.GOOD]
+        expect(len(active) == 1, f"{what}: reads give {[str(answer) for _, answer in answers]}")
+        [(session, answer)] = active
+        assert answer.data in self._contents[volume.uid], f"{what} has {answer.data[:32]}"
+        self._write(session, target, volume, host)
+
+    def _write(self, session, target, volume, host):
+        data, is_exclusive = self._stamp(volume), target.lun_of(volume).is_exclusive
+        self._contents[volume.uid].add(data)
+        answer = write(session, target.number_of(volume), volume, data)
+        expect(answer.status == scsi.GOOD, f"a write of {host} to {volume.name} gives {answer}")
+        self._contents[volume.uid] = {data}
+        self._caches.write(volume.uid, host, is_exclusive=is_exclusive)
 
     def _check_lun(self, state, target, number, sessions):
         lun = target.luns[number]
@@ -214,11 +332,7 @@ class Hosts:
             else:
                 if not target.floating:
                     self._check_writer(state, volume, state.gateways[name], what)
-                data = self._stamp(volume)
-                self._contents[lun.uid].add(data)
-                answer = write(session, number, volume, data)
-                expect(answer.status == scsi.GOOD, f"{what}: a write on {name} gives {answer}")
-                self._contents[lun.uid] = {data}
+                self._write(session, target, volume, admitted(target))
 
     def _check_writer(self, state, volume, gateway, what):
         """A gateway that still runs keeps the volume until a step releases it."""
@@ -226,6 +340,15 @@ class Hosts:
         if holder and state.gateways[holder[0]].run == holder[1]:
             assert gateway.name == holder[0], f"{what} has moved from {holder[0]} to {gateway.name}"
         self._active[volume.uid, volume.epoch] = gateway.name, gateway.run
+
+
+def _check_refused(target, volume, sessions):
+    number = target.number_of(volume)
+    for name, session in sessions.items():
+        for answer in (read(session, number, volume), write(session, number, volume, _FORBIDDEN)):
+            problem = f"LUN {number} of {target.iqn} gives a second host {answer} on {name}"
+            assert answer.status != scsi.GOOD, problem
+            expect(answer.status == scsi.RESERVATION_CONFLICT, problem)
 
 
 def _check_inventory(session, target, where, *, in_outage):

@@ -8,8 +8,6 @@ import threading
 from support import scsi
 from support.libiscsi import UNANSWERED, Answer, IscsiError, Session
 
-from chaos.exports.state import INITIATORS
-
 BLOCK = 4096
 NOT_SUPPORTED = 0x2500
 _isids = itertools.count(1)
@@ -27,12 +25,18 @@ def login(site, machine, address, iqn, credentials):
 
 
 def admitted(target):
-    return next(filter(target.admits, INITIATORS))
+    return target.initiators[0]
 
 
-def rightful_login(site, machine, address, target):
-    credentials = admitted(target), target.chap, target.mutual
+def rightful_login(site, machine, address, target, initiator=None):
+    credentials = initiator or admitted(target), target.chap, target.mutual
     return login(site, machine, address, target.iqn, credentials)
+
+
+def log_out(session):
+    with contextlib.suppress(IscsiError):
+        session.logout()
+    session.drop()
 
 
 def execute(session, lun, cdb, data=b"", in_length=0):

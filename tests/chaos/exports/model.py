@@ -54,7 +54,7 @@ def take(state, step):
     if gateway is None or gateway.name not in target.paths:
         raise RefusedError("no gateway of the export runs on this machine")
     _require(not state.is_down(volume.uid))
-    _require(not target.luns[target.number_of(volume)].read_only)
+    _require(not target.lun_of(volume).read_only)
     volume.nbd = False
     volume.release(to=gateway)
 
@@ -65,6 +65,11 @@ def activate(state, step):
     except RefusedError:
         raise UndefinedError from None
     _require(not state.is_degraded(state.target_of(state.volume(step.name))))
+
+
+def handover(state, step):
+    volume = _available(state, step.name)
+    _require(state.is_served(volume) and len(state.target_of(volume).initiators) > 1)
 
 
 def resize(state, step):
@@ -204,13 +209,15 @@ def delete(state, step):
 def nbd(state, step):
     volume = _available(state, step.name)
     _require(not volume.is_snapshot and volume.nbd == (step.action == "disconnect"))
+    if step.action == "connect" and "--force" not in step:
+        _require(state.is_served(volume) or not state.has_host(volume))  # the host can log out
     volume.nbd = not volume.nbd
     volume.release()
 
 
 _ACTIONS = {
     **{action.__name__: action for action in (export, unexport, take, resize, sessions, activate)},
-    **{action.__name__: action for action in (up, serve, install, stop, crash, portal)},
+    **{action.__name__: action for action in (up, serve, install, stop, crash, portal, handover)},
     **{action.__name__: action for action in (outage, recover, blocklist, create, rename, delete)},
     "connect-script": connect_script,
     "list": lambda _state, _step: None,

@@ -11,6 +11,7 @@ import os
 import shutil
 import signal
 import socket
+import sys
 import tempfile
 from pathlib import Path
 
@@ -38,6 +39,11 @@ MdsConfig.__init__ = functools.partialmethod(MdsConfig.__init__, lease_s={lease_
 if ctypes.CDLL(None).unshare(0x04000000):  # CLONE_NEWUTS
     raise SystemExit("cannot create a UTS namespace")
 socket.sethostname({host_name!r})
+"""
+_TAKE_OVER = """
+import sys, copygate
+with copygate.connect(sys.argv[1]) as cluster:
+    cluster.volumes.open(sys.argv[2], "r+b", take_over=True).close()
 """
 
 
@@ -255,21 +261,28 @@ class Site:
         else:
             self._insist(*words)
 
-    def connect(self, step, state):
-        uid = state.volume(step.name).uid
+    def serve_nbd(self, volume):
+        """Returns the URI."""
+        uid = volume.uid
         path = self._sockets / f"nbd{uid}"
-        words = ["nbd", "serve", step.name, "--listen", f"unix:{path}"]
+        words = ["nbd", "serve", volume.name, "--listen", f"unix:{path}"]
         self._start("admin", f"nbd{uid}", words, lambda: unix_accepts(path))
-        uri = libnbd.unix_uri(path, step.name)
+        uri = libnbd.unix_uri(path, volume.name)
         # A killed server remembers this process, and fences it until it has closed the volume.
         libnbd.close(libnbd.connect(uri))
-        self.nbd_clients[uid] = libnbd.connect(uri)
+        return uri
+
+    def take_over(self, name):
+        """Fences the volume's writer, and closes the volume again."""
+        with self.on("admin"):
+            argv = [sys.executable, "-c", _TAKE_OVER, self.expand("{one}:6700"), name]
+            run(*argv, env=self._env("admin"))
 
     def disconnect(self, step, state):
         self.end_nbd(state.volume(step.name).uid, "--kill" in step)
 
     def end_nbd(self, uid, kill=False):
-        client = self.nbd_clients.pop(uid)
-        if not kill:
+        client = self.nbd_clients.pop(uid, None)
+        if client and not kill:
             libnbd.close(client)
         self._end(f"nbd{uid}", kill)

@@ -62,6 +62,11 @@ class Lun:
     uid: int
     read_only: bool = False
     timeout: str | None = None
+    shared: bool = False
+
+    @property
+    def is_exclusive(self):
+        return not (self.shared or self.read_only)
 
 
 @dataclass
@@ -89,8 +94,16 @@ class Target:
     def number_of(self, volume):
         return next((number for number, lun in self.luns.items() if lun.uid == volume.uid), None)
 
+    def lun_of(self, volume):
+        return self.luns[self.number_of(volume)]
+
     def admits(self, initiator):
         return not self.acl or initiator in self.acl
+
+    @property
+    def initiators(self):
+        """Those that may log in. The first one is the host that uses the LUNs."""
+        return [*filter(self.admits, INITIATORS)]
 
     @property
     def portals(self):
@@ -159,6 +172,20 @@ class State:
 
     def is_degraded(self, target):
         return any(self.is_down(lun.uid) for lun in target.luns.values())
+
+    def has_host(self, volume):
+        """Whether the volume is a writable LUN, to which a host may be logged in."""
+        target = self.target_of(volume)
+        return bool(target) and not target.lun_of(volume).read_only
+
+    def is_served(self, volume):
+        """Whether a host writes to the volume, and has a session with each of its gateways."""
+        target = self.target_of(volume)
+        return (
+            self.has_host(volume)
+            and not (volume.nbd or target.floating or self.is_degraded(target))
+            and len(self.serving(target)) == len(target.paths)
+        )
 
     def release(self, target):
         for lun in target.luns.values():
