@@ -5,18 +5,25 @@ A machine is a zone. Each of the three copysets has its own disk in every machin
 volumes, only one has snapshots, because they change how a chunkserver stores overwrites.
 """
 
+import asyncio
 import contextlib
 import itertools
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from compat.releases import BUILD_TIMEOUT_S, CURRENT
 from compat.workload import BLOCK, CHUNK, KIB, MIB, Model
-from support import deadlines, libnbd
+from support import deadlines, iscsi, libnbd
 from support.cells import Layout, Region
-from support.process import says
+from support.iscsi_service import PREFIX, Iscsi
+from support.process import free_address, says
 from support.stack import REGISTERED, Stack
+from support.tools import run
 from support.waiting import wait_until
+from support.windows.cluster import Node
+from support.windows.timers import Timers
+from support.windows.workload import REGION, Workload
 from support.writer import Writer
 
 from gateway.api import balance
@@ -252,3 +259,59 @@ def test_rolling_upgrade_keeps_every_byte_under_large_overwrites(release, data_f
                 cluster.verify(machine)
         assert [writer.stats.reconnects for writer in cluster.writers.values()] == [0, 0]
         cluster.copygate("scrub", "--wait")
+
+
+async def _upgrade_under_failover_cluster(stack, gateways, portals):
+    """Both nodes are registered and write, as on a Cluster Shared Volume."""
+    timers = Timers(link_down_s=1.5, reconnect_s=0.25, retry_s=0.1)
+    owner, other = nodes = [Node(number, portals, f"{PREFIX}:disk", timers) for number in (1, 2)]
+    loads = [Workload(node.disk, node.number * REGION, node.number) for node in nodes]
+
+    async def check():
+        for node, load in zip(nodes, loads, strict=True):
+            await node.wait_for_paths()
+            await load.progress(20)
+            assert (await node.holder(), await node.keys()) == (owner.key, {owner.key, other.key})
+
+    async with owner.multipath.running(), other.multipath.running():
+        for node in nodes:
+            await node.register()
+        assert await owner.reserve()
+        async with loads[0].running(), loads[1].running():
+            await check()
+            for daemon in (stack.mds, stack.chunkserver):
+                await asyncio.to_thread(upgrade, [daemon])
+                await check()
+            for gateway in gateways:
+                await asyncio.to_thread(upgrade, [gateway.daemon])
+                await check()
+                for taker in gateways:  # between an old and a new gateway, in both directions
+                    await asyncio.to_thread(taker.command, "take", "disk")
+                    await check()
+            await other.preempt(owner.key)
+            await loads[0].fenced(time.monotonic())
+            await loads[1].progress(20)
+        for load in loads:
+            await load.verify(other.disk)
+
+
+@pytest.mark.skipif(iscsi.missing() is not None, reason=str(iscsi.missing()))
+def test_failover_cluster_keeps_its_disk_and_reservation(release, data_folder):
+    stack = Stack(data_folder)
+    with contextlib.ExitStack() as cleanup:
+        for daemon in (stack.mds, stack.chunkserver):
+            daemon.argv[0] = str(release.copygate)
+        cleanup.enter_context(stack)
+        stack.create_volume("disk", "64M")
+        gateways = [cleanup.enter_context(contextlib.closing(Iscsi(stack, g))) for g in ("a", "b")]
+        portals = [free_address() for _ in gateways]
+        for gateway, portal in zip(gateways, portals, strict=True):
+            gateway.daemon.argv[0] = str(release.copygate)
+            gateway.daemon.start()
+            program = gateway.daemon.argv[: gateway.daemon.argv.index("serve")]
+            words = ["--gateway", gateway.name, "--portal", portal, "--run-dir", gateway.folder]
+            run(*program, "export", "disk", *words, env=stack.env)
+        asyncio.run(_upgrade_under_failover_cluster(stack, gateways, portals))
+        [lun] = gateways[0].exports()["disk"]["luns"]
+        assert lun["shared"]
+        assert "shared by several hosts: /disk" in gateways[0].command("list").stdout
