@@ -76,7 +76,7 @@ def measure_windows(folder: Path) -> dict[str, float]:
         say(f"windows: skipped: {reason}")
         return {}
     say("windows: failover and registrations")
-    with Stack(folder / "windows") as stack, gateways.gateway_pair(stack) as pair:
+    with Stack(folder / "windows") as stack, gateways.gateway_pair(stack, shared=True) as pair:
         found = asyncio.run(_measure(pair))
     shutil.rmtree(stack.folder)
     if reason := network.missing():

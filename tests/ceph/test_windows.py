@@ -12,7 +12,7 @@ from interop.test_iscsi_windows_replay import (
     target,
     test_replay_of_a_windows_cluster_node_from_discovery_to_quick_format,
 )
-from interop.test_windows_mpio import pair, pytestmark
+from interop.test_windows_mpio import pair, pytestmark, shared_pair
 from support.waiting import eventually
 from support.windows.gateways import VOLUME
 from support.windows.timers import Timers
@@ -43,5 +43,5 @@ async def test_io_resumes_after_ceph_blocklists_the_active_gateway(pair, stack, 
 
 
 @pytest.mark.timeout(3600)
-async def test_campaign_with_default_timers_loses_no_write(pair):
-    await mpio.test_campaign_with_default_timers_loses_no_write(pair)
+async def test_campaign_with_default_timers_loses_no_write(shared_pair):
+    await mpio.test_campaign_with_default_timers_loses_no_write(shared_pair)

@@ -17,7 +17,16 @@ from functools import partial
 
 import pytest
 from chaos.floating import site as sites
-from chaos.floating.hosts import UNUSED, Qemu, boot, known_to_standbys, url, windows, writing
+from chaos.floating.hosts import (
+    REST_S,
+    UNUSED,
+    Qemu,
+    boot,
+    known_to_standbys,
+    url,
+    windows,
+    writing,
+)
 from chaos.floating.site import (
     CHEAP,
     CLIENTS,
@@ -41,6 +50,7 @@ from support.windows.mpio import NoPathError
 from support.windows.session import Command, Session
 from support.windows.single_path import SinglePath
 from support.windows.timers import Timers
+from support.windows.workload import Workload
 
 pytestmark = [
     pytest.mark.skipif(sites.missing() is not None, reason=str(sites.missing())),
@@ -429,6 +439,28 @@ async def test_cluster_nodes_keep_their_disk_and_reservation_through_a_move(site
         assert await _identity(owner) == await _identity(challenger) == identity
 
 
+async def test_exclusive_lun_keeps_its_host_and_refuses_another_through_a_move(site, volume):
+    """The other host logs in all the time, so it is usually the first at the new holder."""
+    target = await to_thread(site.export, volume, "--anyone")
+    await to_thread(site.healthy)
+
+    def is_refused():
+        with wait_until(lambda: _try_login(target, timeout_s=1), "a login") as session:
+            return _write(session) == scsi.RESERVATION_CONFLICT
+
+    async with windows(target) as node:
+        workload = Workload(node.disk, 0, seed=1, rest_s=REST_S)
+        async with workload.running():
+            await workload.progress(5)
+            assert await to_thread(is_refused)
+            await known_to_standbys(site, volume)
+            await to_thread(site.power_off, site.holder(), after_acknowledging=True)
+            assert await to_thread(is_refused)
+            await workload.progress(5)
+        await workload.verify(node.disk)
+        assert await node.disk.read(UNUSED, SECTOR) == bytes(SECTOR)
+
+
 def _reserve_out(session, action, key, new_key):
     answer = session.run(scsi.persistent_out(action), scsi.reserve_parameters(key, new_key))
     assert answer.status == scsi.GOOD, answer
@@ -438,7 +470,7 @@ async def test_export_gets_a_floating_address_only_without_hosts_and_foreign_key
     site.copygate("volume", "create", volume, "1G")
     target, fixed = f"{PREFIX}:{volume}", portal(site.network.address("gw2"))
     words = ["--gateway", "gw2", "--group", "2", "--portal", fixed, "--allow-remote", "--anyone"]
-    site.copygate("iscsi", "export", volume, *words)
+    site.copygate("iscsi", "export", volume, *words, "--shared")
     site.healthy()
     convert = ["iscsi", "export", volume, "--floating", with_prefix(FLOATING)]
 
@@ -557,7 +589,8 @@ async def _disk(target, lun):
 
 
 async def _add_lun(site, target, lun, volume):
-    await to_thread(site.copygate, "iscsi", "export", volume, "--iqn", target, "--lun", str(lun))
+    words = ["iscsi", "export", volume, "--iqn", target, "--lun", str(lun), "--shared"]
+    await to_thread(site.copygate, *words)
     await to_thread(site.healthy)
 
 

@@ -27,16 +27,25 @@ IMPATIENT = replace(SHORT, disk_s=2 * PATIENCE, timeout_delta_s=0, reset_s=PATIE
 TIMERS = {"kill": SHORT, "pause": IMPATIENT, "cut": SHORT}
 
 
-@pytest.fixture
-def pair(request, stack, caplog):
-    """An indirect parameter is the volume's limit in writes per second."""
+def _pair(stack, caplog, *, shared):
     caplog.set_level(logging.INFO, "support.windows")
-    if write_iops := getattr(request, "param", None):
-        stack.copygate("pool", "limit", "default", "--write-iops", str(write_iops))
-    with gateways.gateway_pair(stack) as made:
+    with gateways.gateway_pair(stack, shared=shared) as made:
         yield made
         for gateway in made.both:
             gateway.assert_tgtd_never_exited()
+
+
+@pytest.fixture
+def pair(stack, caplog):
+    yield from _pair(stack, caplog, shared=False)
+
+
+@pytest.fixture
+def shared_pair(request, stack, caplog):
+    """An indirect parameter is the volume's limit in writes per second."""
+    if write_iops := getattr(request, "param", None):
+        stack.copygate("pool", "limit", "default", "--write-iops", str(write_iops))
+    yield from _pair(stack, caplog, shared=True)
 
 
 def _workload(node, seed=0):
@@ -165,16 +174,18 @@ async def test_new_path_to_the_last_gateway_is_registered_after_an_mds_outage(pa
         ("cut", "standby", "preempt"),
     ],
 )
-async def test_cluster_validation_fences_the_preempted_node(pair, fault, role, step):
+async def test_cluster_validation_fences_the_preempted_node(shared_pair, fault, role, step):
+    pair = shared_pair
     async with pair.node(1, TIMERS[fault]) as first, pair.node(2, TIMERS[fault]) as second:
         workloads = {node: _workload(node) for node in (first, second)}
         await _validate_with_fault(pair, workloads, fault, role, step)
 
 
 @pytest.mark.timeout(3600)
-@pytest.mark.parametrize("pair", [None, 20], ids=["unlimited", "limited"], indirect=True)
-async def test_campaign_with_default_timers_loses_no_write(pair):
+@pytest.mark.parametrize("shared_pair", [None, 20], ids=["unlimited", "limited"], indirect=True)
+async def test_campaign_with_default_timers_loses_no_write(shared_pair):
     """Every fault in a seeded order: briefly, until the failover, and during validation."""
+    pair = shared_pair
     seed = int(os.environ.get("COPYGATE_WINDOWS_SEED", "1"))
     pick = random.Random(seed)
     rounds = [(kind, fault, "active") for kind in ("brief", "failover") for fault in FAULTS]

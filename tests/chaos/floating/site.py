@@ -209,10 +209,11 @@ class Site:
         return run(*argv, status=status, env={VARIABLE: self._identity("admin")})
 
     def export(self, volume: str, *options: str | Path, ip: str = FLOATING) -> str:
-        """Creates a volume and exports it, by default to anyone. Returns its default target."""
+        """Creates a volume and exports it, by default to anyone and for several hosts at once.
+        Returns its default target."""
         self.copygate("volume", "create", volume, "1G")
         words = ["iscsi", "export", volume, "--floating", with_prefix(ip)]
-        self.copygate(*words, *(options or ["--anyone"]))
+        self.copygate(*words, *(options or ["--anyone", "--shared"]))
         return f"{PREFIX}:{volume}"
 
     def status(self) -> dict[str, Any]:

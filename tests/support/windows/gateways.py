@@ -51,9 +51,9 @@ class Gateway:
         self._service.daemon.launch()
         self._tgtd: int | None = None  # None while the gateway is meant to be down
 
-    def export(self) -> None:
+    def export(self, *options: str) -> None:
         self._service.daemon.wait_ready()
-        self._service.export(VOLUME, "--portal", self.portal, "--group", str(self.number))
+        self._service.export(VOLUME, "--portal", self.portal, "--group", str(self.number), *options)
         [self._tgtd] = self._service.tgtds()
 
     def assert_tgtd_never_exited(self) -> None:
@@ -121,11 +121,11 @@ class GatewayPair:
 
 
 @contextlib.contextmanager
-def gateway_pair(stack: Stack) -> Iterator[GatewayPair]:
+def gateway_pair(stack: Stack, *, shared: bool = False) -> Iterator[GatewayPair]:
     """Creates the volume and exports it. The first gateway starts as the active one."""
     with contextlib.ExitStack() as cleanup:
         pair = GatewayPair(Gateway(stack, 1, cleanup), Gateway(stack, 2, cleanup))
         stack.create_volume(VOLUME, "64M")
         for gateway in pair.both:
-            gateway.export()
+            gateway.export(*["--shared"] * shared)
         yield pair
