@@ -205,8 +205,7 @@ class Hosts:
         return [(one, one.machine, state.addresses(target, one)) for one in state.serving(target)]
 
     def _check_target(self, state, target):
-        # A gateway that has a peer and has lost a volume's pool may reject logins.
-        may_reject = state.is_degraded(target) and len(target.paths) > 1
+        may_reject = state.may_reject(target)
         sessions = {}
         self._caches.log_in(target, admitted(target))
         for gateway, machine, addresses in self._paths(state, target):
@@ -337,7 +336,8 @@ class Hosts:
     def _check_writer(self, state, volume, gateway, what):
         """A gateway that still runs keeps the volume until a step releases it."""
         holder = self._active.get((volume.uid, volume.epoch), volume.taken_by)
-        if holder and state.gateways[holder[0]].run == holder[1]:
+        may_move = state.may_reject(state.target_of(volume))
+        if holder and state.gateways[holder[0]].run == holder[1] and not may_move:
             assert gateway.name == holder[0], f"{what} has moved from {holder[0]} to {gateway.name}"
         self._active[volume.uid, volume.epoch] = gateway.name, gateway.run
 

@@ -162,6 +162,8 @@ def outage(state, step):
 
 def recover(state, step):
     _require(step.name in state.down)
+    for target in filter(state.may_reject, state.targets.values()):
+        state.release(target)
     state.down.remove(step.name)
     _release_pool(state, step.name)
 

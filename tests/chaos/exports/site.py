@@ -275,7 +275,7 @@ class Site:
     def take_over(self, name):
         """Fences the volume's writer, and closes the volume again."""
         with self.on("admin"):
-            argv = [sys.executable, "-c", _TAKE_OVER, self.expand("{one}:6700"), name]
+            argv = [sys.executable, "-Pc", _TAKE_OVER, self.expand("{one}:6700"), name]
             run(*argv, env=self._env("admin"))
 
     def disconnect(self, step, state):

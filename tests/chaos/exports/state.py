@@ -173,6 +173,11 @@ class State:
     def is_degraded(self, target):
         return any(self.is_down(lun.uid) for lun in target.luns.values())
 
+    def may_reject(self, target):
+        """A gateway that has a peer and has lost a volume's pool may reject logins. The peer then
+        takes the target's other volumes."""
+        return self.is_degraded(target) and len(target.paths) > 1
+
     def has_host(self, volume):
         """Whether the volume is a writable LUN, to which a host may be logged in."""
         target = self.target_of(volume)
