@@ -15,11 +15,9 @@ _OLD_REPORTS = ("copygate-portal is not running", "hosts are logged in")
 def run_command(site, hosts, step, before):
     """Returns whether every running gateway has confirmed the change."""
     state, refusal = predict(before, step)
-    is_forced = step.action in ("export", "unexport")  # the hosts stay logged in, and write
 
     def run():
-        words = (*step.words, *["--force"] * is_forced, "--json")
-        done = site.copygate(step.machine, "iscsi", step.action, *words, status=None)
+        done = site.copygate(step.machine, "iscsi", step.action, *step.words, "--json", status=None)
         return done.returncode, json.loads(done.stdout or "{}"), repr(done.stdout + done.stderr)
 
     def query():

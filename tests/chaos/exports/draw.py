@@ -117,7 +117,9 @@ class _Drawer:
         volumes = state.volumes.values()
         return self._pick(v for v in volumes if exported in (None, bool(state.target_of(v))))
 
-    def _command(self, words, run_dir=True):
+    def _command(self, words, run_dir=True, force=True):
+        """The hosts stay logged in, so most changes need --force."""
+        words += " --force" * (force and words.startswith(("export", "unexport")))
         running = [machine for machine in ("one", "two") if self.state.local_gateway(machine)]
         machine = self._pick(["admin", *running])
         return f"{machine} {words}" + self._maybe(0.2 * run_dir, "--run-dir {run_dir}")
@@ -207,7 +209,7 @@ class _Drawer:
     def unexport(self):
         volume = self._volume(exported=self._chance(0.9))
         gateway = self._maybe(0.4, *(f"--gateway {name}" for name in self.state.gateways))
-        yield self._command(f"unexport {volume.name}{gateway}")
+        yield self._command(f"unexport {volume.name}{gateway}", force=self._chance(0.6))
 
     def take(self):
         yield self._command(f"take {self._volume(exported=True).name}")
@@ -218,7 +220,8 @@ class _Drawer:
     def mark(self):
         volume = self._volume(exported=True)
         is_shared = self.state.target_of(volume).lun_of(volume).shared
-        yield self._command(f"export {volume.name} {'--exclusive' if is_shared else '--shared'}")
+        option = "--exclusive" if is_shared else "--shared"
+        yield self._command(f"export {volume.name} {option}", force=False)
 
     def handover(self):
         yield f"admin handover {self._volume(exported=True).name}" + self._maybe(0.3, "--drop")

@@ -27,6 +27,8 @@ def export(state, step):
     volume = state.volume(step.name)
     if volume.is_snapshot and "--read-write" in step:
         raise RefusedError("a snapshot is read-only")
+    if "--force" not in step and {"--lun", "--4kn", "--512e"}.intersection(step.words):
+        raise UndefinedError  # whether a host would lose the disk
     target, earlier = _choose_target(state, step, volume)
     before = deepcopy(target), volume.block_size
     _set_lun(state, step, target, volume, earlier)
@@ -59,6 +61,11 @@ def unexport(state, step):
         return
     if gateway and gateway not in target.paths:
         raise RefusedError("the gateway does not serve the target")
+    if "--force" not in step:
+        if not state.is_whole(target):
+            raise UndefinedError  # which sessions the gateways report
+        if not gateway or len(target.paths) == 1:
+            raise RefusedError("a host would lose the disk")
     if gateway and len(target.paths) > 1:
         del target.paths[gateway]
         state.release(target)

@@ -185,12 +185,12 @@ class State:
 
     def is_served(self, volume):
         """Whether a host writes to the volume, and has a session with each of its gateways."""
-        target = self.target_of(volume)
-        return (
-            self.has_host(volume)
-            and not (volume.nbd or target.floating or self.is_degraded(target))
-            and len(self.serving(target)) == len(target.paths)
-        )
+        return self.has_host(volume) and not volume.nbd and self.is_whole(self.target_of(volume))
+
+    def is_whole(self, target):
+        """Whether the host has a session with each of the target's gateways."""
+        is_running = len(self.serving(target)) == len(target.paths)
+        return is_running and not (target.floating or self.is_degraded(target))
 
     def release(self, target):
         for lun in target.luns.values():
