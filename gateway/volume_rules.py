@@ -179,8 +179,8 @@ def explain_file_system_data(path: str, size: int) -> str:
     if not is_file_system_data(path, size):
         return ""
     return (
-        f"{path} holds the files of the file system {path.split('/')[2]}; use `copygate fs`, or if "
-        "that file system is lost, `copygate volume delete` or `rename` with --force"
+        f"{path} holds the files of the file system {path.split('/')[2]}; if that is lost, delete "
+        "or rename the volume with --force"
     )
 
 

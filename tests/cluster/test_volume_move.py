@@ -560,6 +560,15 @@ def test_waiting_move_survives_a_restart_of_the_mds(site, cg):
     assert _read(cg, "restart").rstrip(b"\0") == b"before and after"
 
 
+def test_data_volume_of_a_file_system_can_move(cg):
+    for directory in ("filesystems", "filesystems/a"):
+        cg.volumes.create_directory(directory)
+    name = cg.volumes.create("filesystems/a/data-0123abcd", 1 << 50).path
+    cg.volumes.move(name, "safe")
+    assert cg.volumes.get(name).pool == "safe"
+    cg.volumes.delete(name, permanent=True, force=True)
+
+
 def test_almost_empty_volume_of_one_pib_costs_only_its_data(cg, core, tmp_path):
     """A step for each stripe unit would never end."""
     name, size, places = "huge", 1 << 50, (0, (1 << 49) - 4096, (1 << 50) - 8192)
