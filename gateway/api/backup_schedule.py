@@ -23,7 +23,6 @@ from gateway.errors import (
     UnavailableError,
 )
 from gateway.units import format_size, parse_period
-from gateway.volume_rules import is_file_system_data
 lazy from gateway.backup.operations.metrics import MetricsFile
 lazy from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
 lazy from gateway.base.session import Session
@@ -31,6 +30,7 @@ lazy from gateway.health.condition import BACKUP
 lazy from gateway.records import Volume
 lazy from gateway.rpc.curvebs import RECYCLE_BIN
 lazy from gateway.transfer.replication import FOLDER
+lazy from gateway.volume_rules import is_file_system_data
 lazy from gateway.volumes import namespace
 lazy from gateway.volumes.jobs import JobLog, backup_target
 lazy from gateway.volumes.names import MARK, volume_path
