@@ -137,7 +137,10 @@ def _attach_by_nbd(session: Session, request: Request, monitor: Monitor) -> Devi
         wanted = request.for_nbd(session)
         if wanted.tls is not None:
             return _attach_with_tls(session, request, wanted, monitor)
-        device = supervisor.attach(kernel, wanted)
+        try:
+            device = supervisor.attach(kernel, wanted, is_supervisor=False)
+        except supervisor.SupervisorNeededError:
+            return _start_serving(request, launch.nbd_command(request, wanted.server), monitor)
     with launch.start(request, launch.nbd_command(request, wanted.server)) as process:
         await_link(device)
         if not process.wait_ready(monitor):

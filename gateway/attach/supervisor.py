@@ -86,14 +86,22 @@ def attached(kernel: Kernel, volume: str, *, read_only: bool) -> Device | None:
     return device
 
 
-def attach(kernel: Kernel, wanted: Attachment) -> Device:
-    """The volume's device, which is made if there is none. Raises as `attached`."""
+class SupervisorNeededError(Exception):
+    """The server knows a client only by its process, as nbdkit does. The process that will
+    reconnect the device must therefore also make its first connection."""
+
+
+def attach(kernel: Kernel, wanted: Attachment, *, is_supervisor: bool = True) -> Device:
+    """The volume's device, which is made if there is none. Raises as `attached`, and for another
+    process than the supervisor possibly SupervisorNeededError."""
     with _alone(wanted.volume):
         device = attached(kernel, wanted.volume, read_only=wanted.read_only)
         if device is not None:
             return device
         with Connection(wanted.server, wanted.tls) as connection:
             export = connection.go(wanted.volume)
+            if not (export.seen or is_supervisor):
+                raise SupervisorNeededError
             if wanted.read_only:
                 export = replace(export, flags=export.flags | READ_ONLY)
             folder = folder_of(wanted.volume)

@@ -9,6 +9,7 @@ import socket
 import struct
 import subprocess
 from pathlib import Path
+from unittest import mock
 
 import pytest
 from support.doors import DOORS, PLUGINS
@@ -18,6 +19,9 @@ from support.process import runs, says
 from support.stack import SHORT_LEASE_S
 from support.tools import run
 from support.waiting import wait_until
+
+from gateway.attach import manager, notes
+from gateway.base.session import Session
 
 pytestmark = pytest.mark.shared_stack
 
@@ -238,6 +242,19 @@ def test_client_whose_connection_was_reset_stays_fenced(stack, other, door):
     wait_until(lambda: not sessions_of(stack, other), "the other writer's exit")
     assert not writes(connect(server.uri))
     assert connect(other.uri).pread(3, 0) == b"new"
+
+
+def test_device_on_nbdkit_is_connected_by_the_process_that_reconnects_it(
+    stack, other, tmp_path, monkeypatch
+):
+    server, kernel = stack.gateway("disk", door="c"), mock.Mock()
+    monkeypatch.setattr(notes, "FOLDER", tmp_path)
+    monkeypatch.setattr(manager, "Kernel", lambda: kernel)
+    monkeypatch.setattr(manager, "_start_serving", start := mock.Mock())
+    monkeypatch.setattr(manager, "describe", lambda device: device)
+    manager.attach(Session(), "disk", server=f"unix:{server.socket}")
+    start.assert_called_once()
+    kernel.connect.assert_not_called()
 
 
 def test_tls_client_stays_fenced(stack, other, tmp_path):
