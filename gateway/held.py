@@ -26,7 +26,7 @@ UNKNOWN = {
 
 def cause(unknown: Collection[str]) -> str:
     """Continues "the volume is held after"."""
-    causes = {FORCED: "its copysets were forced", PROMOTED: "its replica was promoted"}
+    causes = {FORCED: "a recovery from older replicas", PROMOTED: "its replica was promoted"}
     return " and ".join(dict.fromkeys(causes.get(key, "a metadata recovery") for key in unknown))
 
 

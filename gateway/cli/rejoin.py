@@ -41,4 +41,5 @@ def rejoin(app: App, folder: Path, *, yes: bool, data_is_lost: bool, keep_data: 
         result = api.keep_data(folder, confirm=confirm)
     else:
         result = api.empty(app, folder, data_is_lost=data_is_lost, confirm=confirm)
-    app.emit(result, lambda: click.echo("done; start the chunkserver now"))
+    held = "; `copygate status` then names the volumes that are held" if keep_data else ""
+    app.emit(result, lambda: click.echo(f"done; start the chunkserver now{held}"))

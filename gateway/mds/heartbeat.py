@@ -13,13 +13,13 @@ from gateway import releases
 from gateway.errors import StorageError
 from gateway.mds.copysets import changes, chunkservers, copysets, identity, moves, reach, survey
 from gateway.mds.copysets.destinations import Destinations
-from gateway.mds.copysets.liveness import Presence, place_of
+from gateway.mds.copysets.liveness import CopysetKey, Presence, place_of
 from gateway.mds.doors.context import Context
 from gateway.mds.schedulers import settings
 from gateway.mds.schedulers.scheduler import Scheduler
 from gateway.mds.store import Space, Transaction, get_u64, put_record, u32
 from gateway.mds.store.refusal import ClusterRefusalError
-from gateway.mds.volumes import epochs, prune, reclaim, snapshots
+from gateway.mds.volumes import epochs, losses, prune, reclaim, snapshots
 from gateway.mds.volumes.activity import transport_of
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto import store_pb2 as st
@@ -36,6 +36,14 @@ SWEEP_PAUSE_MAX_S = 0.02
 AT_ONCE = 2
 """Heartbeats in the store's queue. Clients come before the others: just after a start a thousand
 chunkservers report in the same second."""
+
+
+def _kept_copysets(request: cl.RegisterChunkserverRequest, txn: Transaction) -> set[CopysetKey]:
+    """The copysets that `rejoin --keep-data` takes back in time. A repeated request has none."""
+    disks = (one for one in chunkservers.scan(txn) if one.uuid == request.uuid)
+    ids = [one.id for one in disks if one.start_id != request.start_id]
+    sole = (one for one in copysets.scan(txn) if ids and copysets.voters_of(one) == ids)
+    return {(one.logical_pool_id, one.copyset_id) for one in sole}
 
 
 class Heartbeats:
@@ -111,6 +119,8 @@ class Heartbeats:
             context.now_ms(),
             min(1.5 * interval_ms / 1000, LEADERS_WAIT_MAX_S),
         )
+        kept = await context.store.run(partial(_kept_copysets, request)) if request.keeps else set()
+        owners = await losses.owners(context.store, kept)
         now_us, now_ms = context.now_us(), context.now_ms()
         fresh, address = context.fresh(), written(request.ip, request.port)
 
@@ -136,6 +146,7 @@ class Heartbeats:
             )
             if request.keeps:
                 snapshots.suspect_all(txn)
+                losses.hold_forced(txn, owners)
             record = chunkservers.known(txn, chunkserver_id, None)
             return cl.RegisterChunkserverResponse(
                 removals=self._dismissed(txn, record, request.replicas),

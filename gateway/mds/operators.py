@@ -264,7 +264,7 @@ class Operators:
             if not request.look and (response.survivor or not response.lost):
                 snapshots.suspect_all(txn)
             if response.survivor:
-                losses.hold_forced(txn, owners, key)
+                losses.hold_forced(txn, {i: {key} for i, used in owners.items() if key in used})
             return response
 
         response = await context.run(transaction)

@@ -326,7 +326,7 @@ def test_the_last_replica_of_three_goes_on_when_told_to(
     [first, second] = json.loads(forced.stdout)
     assert first["survivor"] == second["survivor"] == 1
     assert (first["lost"], first["volumes"]) == ([2, 3], ["/disk"])
-    assert "/disk is held after its copysets were forced" in stack.copygate("status").stdout
+    assert "/disk is held after a recovery from older replicas" in stack.copygate("status").stdout
     follow_advice(stack, "volume accept /disk")
     for number in (1, 2):
         stack.chunkservers[number].start()

@@ -109,9 +109,9 @@ def hold(txn: Transaction, info: ns.FileInfo, reason: str) -> None:
         epochs.raise_epoch(txn, info)
 
 
-def hold_forced(txn: Transaction, found: Owners, copyset: CopysetKey) -> None:
-    """Holds the volumes that `describe` names for the copyset."""
-    places = _with_clones(txn, {i: {copyset} for i, used in found.items() if copyset in used})
+def hold_forced(txn: Transaction, found: Owners) -> None:
+    """Holds the volumes that `describe` names."""
+    places = _with_clones(txn, found)
     for _, info in tree.by_id(txn, {i for i, _ in places}).values():
         if info.fileStatus != ns.kFileDeleting:
             hold(txn, info, FORCED)

@@ -9,6 +9,7 @@ import pytest
 from support.waiting import LIMIT_S, eventually
 
 from gateway.errors import ExistsError, ForeignError, NotFoundError, OutdatedError
+from gateway.mds.volumes import segments, tree
 from gateway.proto import cluster_pb2 as cl
 
 ELSEWHERE = "another place"
@@ -273,6 +274,32 @@ async def test_the_only_replicas_are_kept_if_that_is_said(mds):
     await mds.client.create_snapshot("/disk@after")
     found = await mds.client.list_snapshots("/disk")
     assert [snapshot.is_suspect for snapshot in found] == [True, False]
+
+
+async def test_kept_data_holds_the_volumes_on_that_disk_once(mds):
+    store, folder = mds.server.term.service.context.store, Folder(mds)
+    await folder.start(11)
+    for name in ("/disk", "/empty"):
+        await mds.client.create_volume(name, 1 << 30)
+
+    def allocate(txn):
+        info = tree.find_volume(txn, "/disk", None).info
+        segments.put(txn, info, segments.make(info, 0, 1, [(i, 1) for i in range(1, 65)]))
+
+    async def held():
+        return {path for path, info in (await store.run(tree.volumes)).values() if info.held}
+
+    def release(txn):
+        info = tree.find_volume(txn, "/disk", None).info
+        info.ClearField("held")
+        tree.put(txn, info)
+
+    await store.run(allocate)
+    await folder.start(12, keeps=True)
+    assert await held() == {"/disk"}
+    await store.run(release)
+    await folder.start(12, keeps=True)
+    assert await held() == set()
 
 
 async def test_an_emptied_folder_gets_the_replicas_of_the_disk_that_it_was(mds, beat, clock):

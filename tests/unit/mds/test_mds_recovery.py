@@ -159,7 +159,7 @@ async def test_force_holds_and_fences_the_volumes_with_data_in_the_copyset(world
     await store.run(allocate)
     await client.force_copyset((1, 2))
     assert await held() == {"/disk", "/flat", "/grandchild", "/late"}
-    with pytest.raises(BusyError, match=r"forced.*volume accept /disk"):
+    with pytest.raises(BusyError, match=r"older replicas.*volume accept /disk"):
         await client.call(ns.OpenFileRequest(fileName="/disk@base"))
     watch = ns.WatchFileRequest(fileName="/disk", sessionID=reader.protoSession.sessionID, seqNum=0)
     assert (await world.mds.call(watch, ns.WatchFileResponse)).statusCode == ns.kSessionNotExist
