@@ -44,7 +44,7 @@ class Operation(Enum):
     OPEN = "Open: NBD, attach, iSCSI, CSI, export to a file"
     OPEN_NO_LINKS = "Open, by a client that does not support links"
     INSPECT = "Open to measure or flatten"
-    TAKE_OVER = "Become its only writer"
+    TAKE_OVER = "Write, except as a file system's mount"
     LOCATE = "Locate, allocate or free chunks"
     REWRITE = "Rewrite in place"
     FORCE_REWRITE = "The same with `--take-over`; resume or accept a rewrite"

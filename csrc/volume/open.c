@@ -61,6 +61,7 @@ static void start_call(struct vol_opening *opening, struct cg_volume *volume, en
     call->proposed_id = opening->proposed_id;
     call->only_writer = (volume->flags & CG_OPEN_NO_TAKEOVER) != 0;
     call->shares = (volume->flags & CG_OPEN_SHARED) != 0;
+    call->forces = volume->forces;
     call->inherits = op == CG_MDS_REFRESH;
     call->wants_ticket = call->inherits;
     call->deadline_ns = opening->deadline_ns;

@@ -240,6 +240,8 @@ def test_data_volume_is_guarded_and_its_mount_survives_a_forced_takeover(shares,
         with cluster.core() as client:
             with pytest.raises(BusyError):
                 client.open_volume(path)
+            with pytest.raises(BusyError):
+                client.open_volume(path, shared=True)
             client.open_volume(path, allow_mixed=True).close()  # as --take-over does
     (point / "after").write_text("after")
     assert says(shares.mounts[point].log, "taken the volume over")

@@ -255,7 +255,7 @@ struct cg_mds_call {
     bool allows_mixed;        // OPEN, REFRESH, RAISE_EPOCH: see OpenFileRequest
     bool can_probe;           // RAISE_EPOCH: see IncreaseFileEpochRequest
     bool shares;              // OPEN: see OpenFileRequest
-    bool forces;              // RAISE_EPOCH: see IncreaseFileEpochRequest
+    bool forces;              // OPEN, RAISE_EPOCH: see their requests
     bool only_writer;         // OPEN: see OpenFileRequest
     const char *proposed_id;  // OPEN: its sessionID; NULL or "": none
     bool inherits;            // REFRESH: the session was another program's

@@ -90,6 +90,7 @@ static int send_open(struct cg_mds_call *call, struct cg_channel *channel, uint6
     m.has_clones = m.clones = true;
     m.has_links = m.links = true;
     m.has_shares = m.shares = call->shares;
+    m.has_force = m.force = call->forces;
     m.has_onlyWriter = m.onlyWriter = call->only_writer;
     if (call->proposed_id != NULL && call->proposed_id[0] != '\0') {
         m.sessionID = cg_mds_text_field(call->proposed_id);

@@ -105,6 +105,7 @@ class VolumeBackend:
                 self._path,
                 read_only=read_only,
                 shared=not read_only,
+                force=True,  # other shared writers are refused this volume
                 io_timeout=timeout_s,
                 open_timeout=OPEN_TIMEOUT_S,
             )

@@ -14,12 +14,14 @@ from gateway.mds.volumes import (
     limits,
     moving,
     openings,
+    states,
     tree,
 )
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.rpc import frame
 from gateway.rpc.endpoint import reached_at
 from gateway.rpc.service import Peer, RpcError
+from gateway.volume_rules import Operation
 
 NAME_MAX = 128
 """Of what a client says of itself."""
@@ -68,7 +70,9 @@ def open_file(txn: Transaction, call: Call, request: ns.OpenFileRequest) -> ns.O
             floating = bool(gateway) and exported.is_floating(txn, found.info.id)
             leases.refuse_writers(txn, found, call.clock, gateway, floating=floating)
         if request.shares and not tree.is_snapshot(found.info):
-            hosts.refuse_sharing(txn, found.info)
+            if not request.force:
+                states.check(txn, found, Operation.TAKE_OVER)
+                hosts.refuse_sharing(txn, found.info)
             hosts.outdate(txn, found.info.id)
         record = leases.begin(
             txn,
