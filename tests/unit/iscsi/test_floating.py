@@ -63,7 +63,7 @@ def test_every_gateway_of_the_subnet_gets_the_same_port_and_the_others_are_named
     for name in ("g1", "g2"):
         wanted = records.wanted(record, records.Access(name, "mds:1", "owner"))
         assert (wanted.portals, wanted.floating) == ({"10.0.0.50:3260"}, "10.0.0.50")
-        assert all("group=1;floating=yes" in lun.options for lun in wanted.luns)
+        assert all({"group=1", "floating=yes"} <= {*u.options.split(";")} for u in wanted.luns)
         lines = discovery.text([record], name).splitlines()
         assert lines[1:] == [f"group 1 {name}", "portal 10.0.0.50:3260,1"]
 

@@ -20,7 +20,11 @@ _Static_assert(WIRE_SIZE(LunState, groups) == LUN_GROUPS_MAX * sizeof(copygate_i
         memcpy((to)->active_gateway, (from)->active_gateway, LUN_GATEWAY_SIZE);                    \
         (to)->active_epoch = (from)->active_epoch;                                                 \
         (to)->resets = (from)->resets;                                                             \
-        (to)->hosts = (from)->hosts;                                                               \
+        (to)->hosts.generation = (from)->hosts.generation;                                         \
+        memcpy((to)->hosts.writer, (from)->hosts.writer, HOST_NAME_SIZE);                          \
+        (to)->hosts.hosts_count = (from)->hosts.hosts_count;                                       \
+        memcpy((to)->hosts.hosts, (from)->hosts.hosts,                                             \
+               (to)->hosts.hosts_count * sizeof(lun_host));                                        \
         (to)->reservations.generation = (from)->reservations.generation;                           \
         (to)->reservations.has_type = (from)->reservations.has_type;                               \
         (to)->reservations.type = (from)->reservations.type;                                       \
