@@ -78,7 +78,9 @@ class Site:
             return says(log, ready) if isinstance(ready, str) else ready()
 
         argv = self.network.argv(host, [str(word) for word in argv])
-        daemon = Daemon(name, argv, log, is_ready, env=CLEAN_ENV)
+        # An NBD server remembers its clients by address, and the next site has the same addresses.
+        env = CLEAN_ENV | {"XDG_STATE_HOME": str(self.folder / "state")}
+        daemon = Daemon(name, argv, log, is_ready, env=env)
         self._daemons[host].append(daemon)
         daemon.launch()
         return daemon
