@@ -285,7 +285,8 @@ class Exports:
         if done.floating:
             paths = export_floating.await_holder(session, change.volume, done)
             result = replace(result, paths=paths, floating=done.floating)
-            here = self._local("status")
+            # The holder may just be opening the volume for its hosts.
+            here = self._local("settle", revision=done.revision, iqn=done.iqn)
         elif done.choice is not None:
             result = replace(result, paths=self._settled_paths(change.volume))
         targets = here["targets"] if here is not None and here["gateway"] == done.gateway else []
