@@ -75,10 +75,9 @@ bool cg_volume_is_unchanged(const struct cg_volume *volume, const struct cg_volu
 // Whether the handle has taken the volume over. It may have been fenced since.
 bool cg_volume_is_writer(const struct cg_volume *volume);
 
-// For a client that may be a fenced one: the handle's first write takes the volume over only if its
-// last writer has closed it. The write waits a few seconds for that, and then fences the handle. So
-// does a writer that had closed the volume before the handle was opened. `or_expired` lifts the
-// last rule, and lets a writer whose lease has expired count as closed.
+// For a client that may be a fenced one: the handle's first write fences it. With `or_expired`, the
+// write first waits a few seconds for the last writer to close the volume or to lose its lease, and
+// then takes the volume over.
 void cg_volume_yield(struct cg_volume *volume, bool or_expired);
 
 // As cg_volume_open_start, for a client that may have written; `seen` NULL: it has not. An

@@ -206,18 +206,22 @@ def test_address_stays_fenced_after_the_other_writer_has_closed(stack, other, do
 
 
 @pytest.mark.parametrize("door", ["core", "c"])
-def test_new_client_at_a_lost_address_writes_once_the_writer_has_closed(stack, other, door):
+def test_client_at_a_lost_address_is_refused_although_it_came_before_the_close(stack, other, door):
     server = stack.gateway("disk", door=door, tcp=True)
     lost = writer(server.uri)
     server.daemon.kill()
     source = writer(other.uri)
     server.daemon.start()
-    destination = connect(server.uri)
+    returned = connect(server.uri)
+    assert returned.pread(1, 0)
     close(source)
-    assert writes(destination, b"new")
+    assert not writes(returned)
+    close(returned)
+    wait_until(lambda: not sessions_of(stack, server), "the refused client's exit")
+    restarted = writer(server.uri, b"new")
     restart(server)
     assert writes(connect(server.uri))  # it is the writer now, although it has not closed
-    del lost
+    del lost, restarted
 
 
 def test_writer_continues_through_more_restarts_than_the_mds_remembers(stack, other):

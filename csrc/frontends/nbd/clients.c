@@ -193,7 +193,7 @@ void nbd_client_continue(struct nbd_clients *clients, struct nbd_client *client,
 }
 
 // A process is certain to be the client that was lost. Any other peer may be a new client. It is
-// admitted if it looks like the destination of a live migration, or once a refused one has left.
+// admitted once a refused one has left.
 static void client_verify(struct nbd_client *client, struct cg_volume *handle) {
     if (cg_volume_is_unchanged(handle, &client->seen)) {
         client->expected = false;

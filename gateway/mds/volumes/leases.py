@@ -177,11 +177,6 @@ def adopts_epoch(record: st.SessionRecord) -> bool:
     return may_write(record) and not (record.epoch or record.snapshot)
 
 
-def holds_epoch(record: st.SessionRecord, info: ns.FileInfo) -> bool:
-    """Whether it is the volume's last writer and has not closed it. It needs no lease."""
-    return 0 < record.epoch == info.epoch and not record.closed
-
-
 def _is_writer(record: st.SessionRecord, info: ns.FileInfo) -> bool:
     """Whether its client writes the volume or may begin to, and has not been fenced."""
     if record.snapshot or 0 < record.epoch < info.epoch:
@@ -271,8 +266,6 @@ def begin(
         watches=watches or None,
         rewrites=found.info.rewrites or None,
     )
-    if numbered and any(holds_epoch(other, found.info) for other in records):
-        record.found_writer = found.info.epoch
     # libcurve omits epoch 0 from its writes, so no takeover fences it then.
     if adopts_epoch(record) and (watches or found.info.epoch):
         record.opened_epoch = found.info.epoch

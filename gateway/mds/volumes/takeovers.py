@@ -22,18 +22,14 @@ def _check_takeover(
     has_it = record is not None and bool(record.epoch) and record.epoch == info.epoch
     if has_it and (request.numbered or _names_predecessor(request)):
         return False  # the answer was lost
-    others = leases.of_file(txn, info.id) if request.orClosed else []
-    others = [
-        other for other in others if not request.orExpired or leases.may_be_live(other, clock)
-    ]
-    if any(leases.holds_epoch(other, info) for other in others):
-        raise RefusalError(ns.kFileOccupied, f"the writer of {full_path(txn, info)} has it open")
-    # The destination of a live migration opens the volume while its source still writes.
-    is_late = record is not None and record.found_writer != info.epoch
-    if request.orClosed and not request.orExpired and is_late:
+    if request.orClosed and not request.orExpired:
         raise RefusalError(
-            ns.kEpochTooOld, f"another client has written to {full_path(txn, info)} and closed it"
+            ns.kEpochTooOld, f"a fenced client of {full_path(txn, info)} may be back"
         )
+    others = leases.of_file(txn, info.id) if request.orClosed else []
+    others = [other for other in others if leases.may_be_live(other, clock)]
+    if any(0 < other.epoch == info.epoch and not other.closed for other in others):
+        raise RefusalError(ns.kFileOccupied, f"the writer of {full_path(txn, info)} has it open")
     if _names_predecessor(request) and request.since != info.epoch:
         raise RefusalError(
             ns.kEpochTooOld, f"another client has written to {full_path(txn, info)} in the meantime"
