@@ -341,7 +341,7 @@ class Gateway:
             if target is not None:
                 entry.serving, entry.changing = target.serves, not target.enforces
                 entry.open_portals = target.open_portals
-                entry.recent_hosts = len(target.hosts.recent())
+                entry.recent_hosts = len(target.hosts.admitted(target.wanted.numbers))
                 for number, state in target.reported_states().items():
                     entry.luns.add(lun=number, state=state)
         self._holder.add_to(report)

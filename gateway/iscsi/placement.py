@@ -83,7 +83,8 @@ class Placement:
         if time.monotonic() < tried_s + PAUSE_S:
             return False
         if active.recent_hosts == 0:
-            return bool(hosts.recent()) or active.open_portals == 0 < target.open_portals
+            is_needed = bool(hosts.admitted(target.wanted.numbers))
+            return is_needed or active.open_portals == 0 < target.open_portals
         if active.recent_hosts >= len(hosts.connected):
             return False
         # A multipath host may activate the other gateway again, so each login earns only one move.

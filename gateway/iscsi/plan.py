@@ -61,6 +61,12 @@ class Wanted:
     discovery_chap: bool = False
     floating: str = ""
     """The floating IP address, if that is the portal's."""
+
+    @property
+    def numbers(self) -> set[int]:
+        """Of its LUNs."""
+        return {lun.number for lun in self.luns}
+
     any_user: bool = False
     """Without CHAP, a loopback portal also admits users who may not use the cluster."""
 
