@@ -82,7 +82,8 @@ class Stack:
         self.replicas = replicas
         # Unix socket paths hold 107 bytes at most, pytest's folders can be longer.
         self.sockets = Path(tempfile.mkdtemp(prefix="cg-", dir="/tmp"))
-        self.env = {**(ceph.env if ceph else CLEAN_ENV), **(env or {})}
+        state = {"XDG_STATE_HOME": str(folder / "state")}  # NBD servers record clients by port
+        self.env = {**(ceph.env if ceph else CLEAN_ENV), **state, **(env or {})}
         self.ceph = ceph
         self.images: dict[str, str] = {}
         self.gateways: list[Gateway] = []
