@@ -136,6 +136,17 @@ def test_host_at_another_gateway_keeps_the_lun(iscsi, portal, standby):
         assert activate(standby_path, 2) == write(standby_path) == GOOD
 
 
+def test_refused_host_does_not_keep_the_lun_at_its_gateway(iscsi, portal, standby):
+    with connect(portal, "one") as first:
+        assert write(first) == GOOD
+        with connect(portal, "two") as second, connect(standby, "one", isid=2):
+            assert write(second) == REFUSED
+            wait_until(lambda: "--shared" in sessions(iscsi), "the report")
+            with iscsi.stack.new_session() as cluster:
+                reports = cluster.run(lambda mds: mds.list_gateways())
+    assert [one.targets[0].recent_hosts for one in reports if one.gateway == "g1"] == [1]
+
+
 def test_host_that_returns_in_time_keeps_the_lun_through_a_restart(iscsi, portal):
     with connect(portal, "one") as first:
         assert write(first, b"1") == GOOD
@@ -206,6 +217,27 @@ def test_no_front_end_takes_the_volume_from_a_host(stack, iscsi, portal):
     handle = libnbd.connect(servers[0].uri)
     handle.pwrite(b"n", 0)
     libnbd.close(handle)
+
+
+def test_client_that_connected_before_a_host_cannot_write_after_it(stack, iscsi, portal):
+    idle, busy = (stack.gateway("a") for _ in range(2))
+    guest, probe = libnbd.connect(idle.uri), libnbd.connect(busy.uri)
+    assert guest.pread(1, 0) == probe.pread(1, 0) == bytes(1)
+    with log_in(portal, "one") as host:
+        assert write(host, b"1") == GOOD
+    with pytest.raises(libnbd.nbd.Error):
+        guest.pwrite(b"n", 0)
+    later = libnbd.connect(busy.uri)
+    assert later.pread(1, 0) == b"1"
+    later.pwrite(b"n", 0)
+
+
+def test_host_that_reconnects_after_a_new_block_size_is_refused(iscsi, portal):
+    with connect(portal, "one") as host:
+        assert write(host) == GOOD
+    iscsi.command("export", "a", "--4kn")
+    with connect(portal, "one") as host:
+        assert run(host, scsi.write16(8, 1), bytes(4096)).status == REFUSED
 
 
 @pytest.mark.parametrize("mark", ["--exclusive", "--shared"])

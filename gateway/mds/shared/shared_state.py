@@ -31,7 +31,7 @@ from typing import Any
 from gateway.mds.shared.waiting import now_s, wait_among, wake, wake_all
 from gateway.mds.store import Space, Transaction, get_record, put_record, u64
 from gateway.mds.store.refusal import RefusalError
-from gateway.mds.volumes import epochs, leases, states, tree
+from gateway.mds.volumes import epochs, hosts, leases, states, tree
 from gateway.mds.volumes.rules import Caller
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import shared_state_pb2 as ss
@@ -114,6 +114,7 @@ def replace(
         epochs.check(txn, found.info, request.epoch, exactly=True)
     if record.revision != request.expected_revision:
         return None
+    hosts.note_arrivals(txn, found.info, record, request.state)
     record.revision += 1
     record.state = request.state
     record.token = request.token

@@ -11,7 +11,7 @@ import contextlib
 from gateway.mds.store import Space, Transaction, get_record, put_record, u64
 from gateway.mds.store.refusal import RefusalError
 from gateway.mds.store.seal import DamagedRecordError
-from gateway.mds.volumes import exported, former_exports, rules, tree
+from gateway.mds.volumes import exported, former_exports, hosts, rules, tree
 from gateway.proto import iscsi_pb2
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
@@ -47,6 +47,7 @@ def change(txn: Transaction, info: ns.FileInfo, size: int) -> None:
             _change_snapshot(txn, info.id, record, size)
         return
     if (before := of(txn, info)) not in (0, size):
+        hosts.outdate(txn, info.id)  # one that reconnects would address the wrong blocks
         for record in list(tree.snapshots(txn, info.id)):
             if not record.block_size:
                 _change_snapshot(txn, info.id, record, before)

@@ -8,7 +8,7 @@ from google.protobuf.message import DecodeError
 
 from gateway.mds.store import Space, Transaction, get_record, put_record, u64
 from gateway.mds.store.refusal import RefusalError
-from gateway.mds.volumes import exported, tree
+from gateway.mds.volumes import epochs, exported, tree
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
 from gateway.proto.iscsi_pb2 import Host, LunState
@@ -18,13 +18,17 @@ class InUseError(RefusalError):
     """A host is logged in, or may be about to log in again."""
 
 
+def _parse(data: bytes) -> LunState:
+    try:
+        return LunState.FromString(data)
+    except DecodeError:  # any client of the volume may store bytes of its own
+        return LunState()
+
+
 def _read(txn: Transaction, file_id: int) -> tuple[st.SharedStateRecord, LunState] | None:
     """None if no gateway has stored a state."""
     record = get_record(txn, Space.SHARED_STATES, u64(file_id), st.SharedStateRecord)
-    try:
-        state = LunState.FromString(record.state if record is not None else b"")
-    except DecodeError:  # any client of the volume may store bytes of its own
-        return None
+    state = _parse(record.state if record is not None else b"")
     return (record, state) if record is not None and state.HasField("hosts") else None
 
 
@@ -38,8 +42,17 @@ def _is_exported(txn: Transaction, file_id: int) -> bool:
     return (lun := exported.lun_of(txn, file_id)) is not None and not lun.read_only
 
 
-def refuse_takeover(txn: Transaction, info: ns.FileInfo) -> None:
-    """Raises InUseError."""
+def note_arrivals(
+    txn: Transaction, info: ns.FileInfo, record: st.SharedStateRecord, state: bytes
+) -> None:
+    """Gives a new host its place in the open order, before `state` replaces that of `record`."""
+    before, after = ({one.name for one in _parse(s).hosts.hosts} for s in (record.state, state))
+    if after - before and info.lastOpening > info.epoch:
+        record.host_opening = epochs.number(txn, info)
+
+
+def refuse_takeover(txn: Transaction, info: ns.FileInfo, number: int) -> None:
+    """Raises InUseError. Refuses (kEpochTooOld) an open `number` from before a host's arrival."""
     if found := _read(txn, info.id):
         hosts = found[1].hosts
         present = (one for one in hosts.hosts if one.presence != Host.GONE)
@@ -47,6 +60,10 @@ def refuse_takeover(txn: Transaction, info: ns.FileInfo) -> None:
         if user is not None and _is_exported(txn, info.id):
             raise InUseError(
                 ns.kUsedByHost, f"{tree.full_path(txn, info)} is in use by the host {user.name}"
+            )
+        if 0 < number < found[0].host_opening:
+            raise RefusalError(
+                ns.kEpochTooOld, f"an iSCSI host has used {tree.full_path(txn, info)} meanwhile"
             )
 
 

@@ -42,7 +42,7 @@ def _check_takeover(
             f"{full_path(txn, info)} is being written by a client that opened it later",
         )
     if not (request.force or _is_gateway(record)):
-        hosts.refuse_takeover(txn, info)
+        hosts.refuse_takeover(txn, info, record.number if record and request.numbered else 0)
     return True
 
 
