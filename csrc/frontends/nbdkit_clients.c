@@ -42,6 +42,9 @@ void nbd_record_start(int listener) {
 
 void nbd_record_stop(void) {
     pthread_mutex_lock(&lock);
+    if (running) {
+        record_save();
+    }
     running = false;
     pthread_mutex_unlock(&lock);
 }
@@ -109,6 +112,13 @@ void nbd_record_leave(struct nbd_recorded *recorded) {
     pthread_mutex_lock(&lock);
     if (running && recorded->client != NULL) {
         cg_volume_call(recorded->volume, record_run_leave, recorded);
+    }
+    pthread_mutex_unlock(&lock);
+}
+
+void nbd_record_save(void) {
+    pthread_mutex_lock(&lock);
+    if (running) {
         record_save();
     }
     pthread_mutex_unlock(&lock);

@@ -32,7 +32,9 @@ void nbd_record_stop(void);
 // Records the current connection durably. Returns 0, or -1 after nbdkit_error.
 int nbd_record_enter(struct nbd_recorded *recorded, const struct nbd_volume *volume);
 
+// nbd_record_save makes it durable.
 void nbd_record_leave(struct nbd_recorded *recorded);
+void nbd_record_save(void);
 
 int nbd_record_check(struct nbd_recorded *recorded, bool changes);
 

@@ -20,6 +20,7 @@ static void handle_destroy(void *pointer) {
     struct nbd_handle *handle = pointer;
     nbd_record_leave(&handle->recorded);
     nbd_volume_release(handle->export);
+    nbd_record_save(); // last, because a fenced volume refuses connections until it is released
     free(handle);
 }
 

@@ -177,6 +177,8 @@ def test_writing_elsewhere_takes_the_volume_over(store: Stack, door: str) -> Non
         assert "taken" in old_server.logged()
         close(old)
         new.pwrite(b"new" * 100, 0)
+        # nbdkit ends a connection before it tells the plugin.
+        wait_until(lambda: not run("nbdinfo", old_server.uri(), status=None).returncode, "its end")
         back = connect(old_server.uri())
         assert back.pread(300, 0) == b"new" * 100
         back.pwrite(b"back" * 100, 0)
