@@ -32,6 +32,7 @@ PROBLEMS = {
     "not_served": "not served",
     CEPH_FULL: "Ceph pool full",
     "path_lost": "path lost",
+    "host_outdated": "host refused",
     "transfer_interrupted": "interrupted transfer",
     "unfinished": "unfinished and idle",
     "backup_failed": "backup failed",
@@ -254,7 +255,13 @@ def _is_served(lun: LunFacts) -> bool:
 
 
 def of_lun(lun: LunFacts) -> Iterator[VolumeProblem]:
-    """Yields a fault if no gateway is active, or else a warning if a path is lost."""
+    """Yields a fault if no gateway is active, or else a warning if a path is lost. A host with an
+    outdated cache is another warning."""
+    if names := lun.outdated_hosts:
+        more = f" and {len(names) - 1} more" * (len(names) > 1)
+        what = f"{lun.volume} has changed behind the cache of {names[0]}{more}, whose IO fails"
+        remedy = "on that host, take the disk offline, log out on all paths, and log in again"
+        yield VolumeProblem("host_outdated", what, remedy, serious=False)
     lost = [f"gateway {path.gateway} {path.problem}" for path in lun.paths if path.problem]
     if _is_served(lun):
         if lost:

@@ -22,7 +22,7 @@ from gateway.mds.doors.shared import Shared
 from gateway.mds.store import Space, Transaction, get_record, parse, u64
 from gateway.mds.store.refusal import ClusterRefusalError, RefusalError
 from gateway.mds.store.seal import DamagedRecordError
-from gateway.mds.volumes import exported, jobs, leases, losses, parents, sources, tree
+from gateway.mds.volumes import exported, hosts, jobs, leases, losses, parents, sources, tree
 from gateway.mds.volumes.files import PAGE_MAX
 from gateway.mds.volumes.obstacles import Obstacles
 from gateway.mds.volumes.search import Entry, Selector
@@ -356,9 +356,14 @@ def _luns(
     for value in exports:
         stored = parse(st.StoredExport, value)
         record = parse(iscsi_pb2.ExportRecord, stored.record)
+        reports = (some[record.iqn] for some in targets.values() if record.iqn in some)
+        logged_in = {one.initiator for report in reports for one in report.logins.sessions}
         for lun, file_id in zip(record.luns, stored.file_ids, strict=True):
-            active = partial(_active_gateway, txn, file_id)
-            found[file_id].append(paths.describe(record, lun, targets, active))
+            facts = paths.describe(record, lun, targets, partial(_active_gateway, txn, file_id))
+            if logged_in and not lun.read_only:
+                with contextlib.suppress(DamagedRecordError):  # the status reports it
+                    facts.outdated_hosts.extend(sorted(logged_in & hosts.outdated(txn, file_id)))
+            found[file_id].append(facts)
     return found
 
 

@@ -68,6 +68,11 @@ def hosts(iscsi):
     return {one["initiator"].rpartition(":")[2]: one["connected"] for one in found}
 
 
+def problems(stack):
+    found = stack.copygate_json("status", status=None)["volume_problems"]
+    return {code for code, count in found.items() if count}
+
+
 def states(iscsi):
     found = iscsi.exports()["a"]["gateways"]
     return [lun["state"] for gateway in found for lun in gateway["luns"]]
@@ -255,6 +260,7 @@ def test_sessions_stay_failed_after_a_deliberate_takeover(stack, iscsi, mark):
                     disk.write(b"1")
             iscsi.command("take", "a")
             assert read(host) == write(host) == REFUSED
+            wait_until(lambda: "host_outdated" in problems(stack), "the warning", interval=0.5)
         with connect(portal, "one") as reconnected:
             assert read(reconnected) == REFUSED
         with log_in(portal, "two") as new_host:

@@ -81,6 +81,12 @@ def outdate(txn: Transaction, file_id: int) -> None:
         _write(txn, file_id, *found)
 
 
+def outdated(txn: Transaction, file_id: int) -> set[str]:
+    """The hosts that are refused until they log out."""
+    hosts = (found[1] if (found := _read(txn, file_id)) else LunState()).hosts
+    return {one.name for one in hosts.hosts if one.generation < hosts.generation}
+
+
 def forget_outdated(txn: Transaction, file_id: int) -> None:
     """Admits the outdated hosts again that have no session. Some hosts never log out."""
     if found := _read(txn, file_id):
