@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Which hosts a writable LUN admits, and who may take its volume from them."""
 
+import random
 import time
 
 import pytest
@@ -110,6 +111,14 @@ def test_second_host_is_refused_until_the_first_has_logged_out(iscsi, portal):
         with log_in(portal, host) as session:
             assert write(session) == GOOD
     assert time.monotonic() - began < 10, "a host that has logged out was waited for"
+
+
+def test_hosts_that_follow_each_other_at_once_are_all_admitted(portal):
+    turns = random.Random(1)
+    for number in range(300):
+        with log_in(portal, turns.choice("abc"), isid=number + 1) as session:
+            status = write(session) if turns.getrandbits(1) else read(session)
+            assert status != REFUSED, number
 
 
 def test_the_advised_mark_admits_a_cluster_and_is_kept(iscsi, portal):

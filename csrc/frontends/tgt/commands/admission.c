@@ -73,6 +73,8 @@ static enum decision judge(struct lun_presence *presence, struct lun_session *se
         return WAIT;
     if (!state->owner || !state->known) // no data passes here, so the host need not be listed
         return RUN;
+    if (!session->listed && presence->claiming)
+        return WAIT;
     if (!session->listed)
         lun_presence_list(presence, session);
     if (verdict == HOSTS_CLAIM) {

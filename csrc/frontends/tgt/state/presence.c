@@ -138,8 +138,13 @@ static void compute_hosts(struct lun_presence *presence) {
         else if (host->presence == HOST_LOGGED_IN && presence->asks)
             host->presence = HOST_MISSED;
     }
-    for (unsigned i = 0; i < presence->departure_count; i++)
-        hosts_merge(hosts, &presence->departures[i]);
+    for (unsigned i = 0; i < presence->departure_count; i++) {
+        // A departure may be stored already, and the host may have returned and claimed the LUN.
+        const lun_host *left = &presence->departures[i], *entry = hosts_find(hosts, left->name);
+        if (entry == NULL || entry->generation <= left->generation ||
+            !has_session(presence, left->name))
+            hosts_merge(hosts, left);
+    }
     for (size_t i = 0; i < presence->session_count; i++) {
         struct lun_session *session = &presence->sessions[i];
         session->may_read = session->may_write = false;
@@ -175,8 +180,9 @@ static struct bs_status apply(struct lun_state_change *change, lun_shared_state 
     const lun_host *other;
     update(presence);
     next->hosts = presence->hosts;
-    if (presence->state->owner && has_session(presence, claimant) &&
-        hosts_judge(&next->hosts, claimant, false, true, &other) == HOSTS_CLAIM)
+    presence->claiming = presence->state->owner && has_session(presence, claimant) &&
+                         hosts_judge(&next->hosts, claimant, false, true, &other) == HOSTS_CLAIM;
+    if (presence->claiming)
         hosts_claim(&next->hosts, claimant);
     presence->applied_requests = presence->requests;
     *changed = !hosts_equal(&next->hosts, &presence->stored);
@@ -185,7 +191,7 @@ static struct bs_status apply(struct lun_state_change *change, lun_shared_state 
 
 static void end(struct lun_state_change *change, struct bs_status status) {
     struct lun_presence *presence = CG_CONTAINER_OF(change, struct lun_presence, change);
-    presence->storing = false;
+    presence->storing = presence->claiming = false;
     presence->dirty = true;
     if (status.status != SAM_GOOD) {
         presence->store_after_ns = cg_now_ns() + LUN_STATE_RETRY_NS;

@@ -44,6 +44,7 @@ struct lun_presence {
     uint64_t applied_requests;
     struct lun_state_change change;
     bool storing;
+    bool claiming;           // the change has a new generation, which a host listed now would lack
     uint64_t store_after_ns; // not before, after a failure
 };
 
