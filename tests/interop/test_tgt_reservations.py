@@ -246,11 +246,12 @@ def test_exclusive_access_keeps_readers_out_too(gateway: Gateways) -> None:
 def test_reserve_6_ends_with_the_session_and_with_a_reset(gateway: Gateways) -> None:
     target = gateway(1)
     with target.session(isid=2) as other:
-        with target.session(isid=1) as holder:
-            holder.good(scsi.reserve6())
-            assert write(other).status == scsi.RESERVATION_CONFLICT
-            holder.logout()
-        assert write(other).status == scsi.GOOD
+        for _ in range(50):  # the gateway stores the logout at the same time
+            with target.session(isid=1, initiator="iqn.2026-11.test:holder") as holder:
+                holder.good(scsi.reserve6())
+                assert write(other).status == scsi.RESERVATION_CONFLICT
+                holder.logout()
+            assert write(other).status == scsi.GOOD
         with target.session(isid=1) as holder:
             holder.good(scsi.reserve6())
             assert write(other).status == scsi.RESERVATION_CONFLICT

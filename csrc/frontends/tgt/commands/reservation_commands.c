@@ -276,6 +276,7 @@ static struct bs_status apply_drop(struct lun_state_change *change, lun_shared_s
 }
 
 static void end_drop(struct lun_state_change *change, struct bs_status status) {
+    change->state->reserve_ended = false;
     if (status.status != SAM_GOOD)
         bs_lun_log(change->state->lun, true,
                    "cannot report the release of a RESERVE to the metadata server");
@@ -293,6 +294,7 @@ static void drop_ended_reserve(struct lun_state *state) {
     if (change == NULL)
         return; // the next command sees it
     (void)reservation_drop(now, NULL);
+    state->reserve_ended = true;
     cg_list_init(&change->node);
     change->apply = apply_drop;
     change->end = end_drop;

@@ -20,6 +20,13 @@ void lun_state_take(struct lun_state *state, const lun_shared_state *next, uint6
     if (state->known && revision <= state->revision)
         return;
     state->has_learnt |= !state->known;
+    // A change from before the end of the RESERVE must not stop the commands that ran since.
+    if (state->reserve_ended && next->reservations.reserved_port == state->lun->options.port) {
+        static lun_shared_state released;
+        lun_shared_copy(&released, next);
+        (void)reservation_drop(&released.reservations, NULL);
+        next = &released;
+    }
     // After an opening anything may have happened: its own sessions are told at their login, and
     // who was there before is told by the difference all the same.
     lun_state_fence(state, next);

@@ -83,7 +83,8 @@ struct lun_state {
     uint64_t resets_covered;       // lun->resets_received when it was submitted
     bool resetting;
 
-    bool draining; // some command may still be marked as fenced
+    bool reserve_ended; // this port's RESERVE has ended, and the MDS has yet to store that
+    bool draining;      // some command may still be marked as fenced
 
     struct cg_list changes;          // struct lun_state_change.node
     struct lun_state_change *making; // the one that the MDS has; or that waits for fenced IO
