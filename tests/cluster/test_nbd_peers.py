@@ -16,6 +16,7 @@ from support.nbd_tls import OwnAuthority
 from support.process import Daemon, free_port, says, tcp_accepts
 from support.tools import CLEAN_ENV, COPYGATE, copygate, run
 from support.up import Up
+from support.waiting import wait_until
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as other users")
 
@@ -68,7 +69,7 @@ def test_served_backup_admits_no_other_user(up, tmp_path):
     serve = ("backup", "serve", str(tmp_path / "target"), "disk")
     with serving(tmp_path, *serve) as uri:
         assert [admits(uri, user) for user in ("root", STRANGER)] == [True, False]
-        assert says(tmp_path / "log", "--allow-remote")
+        wait_until(lambda: says(tmp_path / "log", "--allow-remote"), "the relayed refusal")
     with serving(tmp_path, *serve, "--allow-remote") as uri:
         assert admits(uri, STRANGER)
 

@@ -160,6 +160,7 @@ def test_process_stays_fenced_after_the_other_writer_has_closed(stack, other, do
             returned.pread(3, 0)
         assert new_client(2)
     close(returned)
+    wait_until(lambda: not sessions_of(stack, server), "the end of its connection")
     close(writer(server.uri))
     del lost
 

@@ -174,6 +174,7 @@ def test_last_server_is_finished(network, stored):
         stored_machines.start(machines)
         assert not finish(one)["survives_machine_loss"]
         assert {disk["server"] for disk in one.status()["chunkservers"]} == {one.name}
+        assert [held["path"] for held in one.copygate("volume accept --all")] == ["/guest"]
         check_service(one)
 
 

@@ -57,6 +57,7 @@ def run_step(site, hosts, step, before):
         eventually(lambda: check_refusals(site, before, state), tolerated=AssertionError)
     eventually(lambda: check_records(site, state))
     hosts.add_volumes(state)
+    hosts.note_block_sizes(before, state)
     hosts.check_nbd(state)
     hosts.check_service(state)
     hosts.check_nbd(state)

@@ -186,6 +186,12 @@ class Hosts:
                 self._contents[uid] = {data}
                 self._caches.displace(uid, None)
 
+    def note_block_sizes(self, before, state):
+        """A host that has not logged out would address the wrong blocks."""
+        for uid in before.volumes.keys() & state.volumes.keys():
+            if before.volumes[uid].block_size != state.volumes[uid].block_size:
+                self._caches.displace(uid, None)
+
     def check_service(self, state):
         self.close()
         self.states = {}
