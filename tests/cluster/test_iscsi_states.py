@@ -167,6 +167,23 @@ def test_host_on_a_standby_is_a_fault_until_the_lun_can_follow_it(stack, pair):
             assert states(first) == ["standby", "active"]
 
 
+def test_gateway_that_has_become_the_only_one_accepts_logins_during_an_outage(stack, pair):
+    (first, portal), _ = pair
+
+    def accepts():
+        with contextlib.suppress(OSError), RawSession(portal, IQN, isid=2):
+            return True
+        return False
+
+    with RawSession(portal, IQN) as session:
+        assert write(session).status == scsi.GOOD
+        with hanging(stack.chunkserver):
+            session.submit(scsi.write16(0, 8), DATA)
+            wait_until(lambda: not accepts(), "the failure of the path", interval=0.2)
+            first.command("unexport", "a", "--gateway", "g2", "--force")
+            wait_until(accepts, "a login", interval=0.2)
+
+
 def test_lun_follows_a_host_whose_login_fails_on_the_standby(pair):
     wait_until(lambda: reaches(pair[1][1]), "the move", interval=1)
 

@@ -133,6 +133,9 @@ bool bs_reach_check(struct bs_lun *lun) {
                                 : "the cluster is reachable again");
         bs_lun_announce_state(lun, BS_NO_NEXUS);
     }
+    if (lun->path_failed) {
+        bs_lun_read_groups(lun); // the export may have lost its other gateways
+    }
     set_path_failed(lun, out_of_reach && blocks_initiators(lun) &&
                              now - lun->reach_changed_ns >= OFFLINE_AFTER_NS);
     if (lun->path_failed) {
