@@ -39,7 +39,7 @@ def run_command(site, hosts, step, before):
         assert status and "changed" not in result, f"not refused, although {refusal}: {printed}"
         return True
     targets = [t for one in (before, state) if (t := one.target_of(one.volume(step.name)))]
-    degraded = any(map(state.is_degraded, targets))
+    degraded = any(state.is_degraded(one) or state.is_draining(one) for one in targets)
     may_fail = degraded or (
         step.action == "export" and (OCCUPIED in targets[-1].portals or state.volume(step.name).nbd)
     )

@@ -160,7 +160,11 @@ class Hosts:
             for number, lun in old.luns.items():
                 now = target.luns.get(number) if stays else None
                 if now is None or now.read_only:
-                    answer = write(session, number, before.volumes[lun.uid], _FORBIDDEN)
+                    try:
+                        answer = write(session, number, before.volumes[lun.uid], _FORBIDDEN)
+                    except TimeoutError:
+                        assert old.floating and not state.possible_holders()
+                        break  # the address has gone before the session was closed
                     assert answer.status != scsi.GOOD, (
                         f"an old session still writes to LUN {number} of {iqn} on {name}"
                     )

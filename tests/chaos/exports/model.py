@@ -27,6 +27,9 @@ def predict(state, step):
         _ACTIONS[step.action](after, step)
     except RefusedError as refusal:
         return state, str(refusal)
+    luns = ((t.iqn, lun.uid) for t in state.targets.values() for lun in t.luns.values())
+    known = state.draining | {(iqn, state.volumes[uid].pool) for iqn, uid in luns}
+    after.draining = {(iqn, pool) for iqn, pool in known if pool in after.down}
     return after, None
 
 

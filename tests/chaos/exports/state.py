@@ -127,6 +127,7 @@ class State:
     lun_owners: dict[str, dict[int, int]] = field(default_factory=dict)  # by target name and LUN
     movers: set[str] = field(default_factory=set)  # the machines that run `iscsi portal`
     down: set[str] = field(default_factory=set)  # pools
+    draining: set[tuple[str, str]] = field(default_factory=set)  # target names and pools
     created: int = 0
 
     def find(self, name):
@@ -172,6 +173,10 @@ class State:
 
     def is_degraded(self, target):
         return any(self.is_down(lun.uid) for lun in target.luns.values())
+
+    def is_draining(self, target):
+        """Whether it has had a LUN of a pool that is still down. Removing it ends no write."""
+        return any(iqn == target.iqn for iqn, _ in self.draining)
 
     def may_reject(self, target):
         """A gateway that has a peer and has lost a volume's pool may reject logins. The peer then
