@@ -277,9 +277,10 @@ class Machine:
     def succeeds(self, script):
         return self.run(script, check=False).returncode == 0
 
-    def copygate(self, words, stdin=""):
+    def copygate(self, words, stdin="", status=0):
         """The command's result, from --json."""
-        done = self.run(f"copygate --json {words}", stdin)
+        done = self.run(f"copygate --json {words}", stdin, check=not status)
+        assert done.returncode == status, done.stderr
         print(
             f"{time.strftime('%T')} {self.name}# copygate {words}\n{done.stderr}",
             end="",
@@ -287,12 +288,12 @@ class Machine:
         )
         return json.loads(done.stdout)
 
-    def follow(self, advice, words, *extra, stdin="", **placeholders):
+    def follow(self, advice, words, *extra, stdin="", status=0, **placeholders):
         """Runs the first command of a message that begins with these words."""
         found = [one for one in commands_in(advice) if f"{one}$".startswith(words)]
         assert found, advice
         return self.copygate(
-            " ".join([*(placeholders.get(w, w) for w in found[0].split()), *extra]), stdin
+            " ".join([*(placeholders.get(w, w) for w in found[0].split()), *extra]), stdin, status
         )
 
     def advice(self):

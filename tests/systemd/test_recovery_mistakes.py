@@ -5,7 +5,6 @@ import re
 import time
 
 import pytest
-from support.advice import commands_in
 from support.machine_recovery import DISKS, SETUP, guest, manual, reinstall
 from support.machines import boot, disk_options
 from support.stored_machines import SMALL_LOG, each
@@ -188,8 +187,7 @@ def test_rebuild_takes_a_forgotten_disk_and_can_be_abandoned(network):
     first = "recover from-disks --disk /mnt/d1 --yes"
     with network:
         [one] = prepared(reinstall(network, *deploy(network, 1)))
-        assert "recover" in commands_in(one.refusal(SETUP))
-        assert "/mnt/d2" in one.advice()
+        assert "/mnt/d2" in one.follow(one.refusal(SETUP), "recover$", status=1)["problems"][0]
         one.copygate(first)
         assert "--yes" in one.refusal("machine reset")
         one.copygate("machine reset --yes")
