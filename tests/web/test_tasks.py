@@ -12,7 +12,7 @@ from support.stack import Stack
 from support.waiting import LIMIT_S, wait_until
 from support.web import Web
 
-from gateway.errors import OperationCancelledError
+from gateway.errors import BusyError, OperationCancelledError
 from gateway.library.connection import Connection
 
 pytestmark = pytest.mark.timeout(5 * LIMIT_S)
@@ -34,6 +34,15 @@ def _write(cluster, name, letter):
 def _has(cluster, name, letter):
     with cluster.volumes.open(name) as file:
         return file.read(SIZE).count(letter) == SIZE
+
+
+def _delete_unless_open(cluster, name):
+    """After a job has ended, the volume's page opens the volume to measure it again."""
+    try:
+        cluster.volumes.delete(name, with_snapshots=True)
+    except BusyError:
+        return False
+    return True
 
 
 def _interrupt_rollback(cluster, name):
@@ -88,8 +97,8 @@ def test_writer_performs_the_tasks_of_its_role(phone, web, secured, cluster, rol
     with dialog(page, "backup") as box:
         box.get_by_label("first backup").check()
     expect(page.locator("#backed-up")).to_contain_text("The last backup")
-    expect(page.locator("#jobs li", has_text="Backup")).to_contain_text("done")  # it has closed it
-    cluster.volumes.delete(name, with_snapshots=True)
+    expect(page.locator("#jobs li", has_text="Backup")).to_contain_text("done")
+    wait_until(lambda: _delete_unless_open(cluster, name))
     page.goto(f"{web.url}/backups/history?search={name}")
     with dialog(page, "restore"):
         page.keyboard.type(f"{name}2")
