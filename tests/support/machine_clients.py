@@ -30,6 +30,7 @@ class Load:
         self._network, self._iqn, self._lun = network, iqn, lun
         self._model, self._session, self._error = {}, None, None
         self._stop, self._verify = threading.Event(), threading.Event()
+        self._log_out = threading.Event()
         self._turns = itertools.count()
         self._thread = threading.Thread(target=self._run, daemon=True)
 
@@ -48,6 +49,11 @@ class Load:
         self._verify.set()
         wait_until(lambda: self._error or not self._verify.is_set(), "the verification", limits=2)
         assert self._error is None
+
+    def log_out_when_refused(self):
+        """The remedy for an outdated cache."""
+        self._log_out.set()
+        wait_until(lambda: not self._log_out.is_set(), "a refusal", limits=2)
 
     def _run(self):
         self._network.move_thread_here()
@@ -84,6 +90,10 @@ class Load:
                     return bytes(task.answer.data)
                 if task.answer and task.answer.key == scsi.UNIT_ATTENTION:
                     continue
+                is_refused = task.answer and task.answer.status == scsi.RESERVATION_CONFLICT
+                if is_refused and self._log_out.is_set():
+                    self._session.logout()
+                    self._log_out.clear()
             self._disconnect()
             self._stop.wait(0.5)
         raise InterruptedError

@@ -21,7 +21,7 @@ ABORT_TASK, ABORT_TASK_SET, CLEAR_ACA, CLEAR_TASK_SET, LUN_RESET = range(1, 6)
 TARGET_WARM_RESET, TARGET_COLD_RESET = 6, 7
 FUNCTION_COMPLETE, TASK_DOES_NOT_EXIST, FUNCTION_NOT_SUPPORTED, FUNCTION_REJECTED = 0, 1, 5, 255
 
-_COMMAND, _MANAGEMENT, _LOGIN, _TEXT, _DATA_OUT = 0x01, 0x02, 0x03, 0x04, 0x05
+_COMMAND, _MANAGEMENT, _LOGIN, _TEXT, _DATA_OUT, _LOGOUT = 0x01, 0x02, 0x03, 0x04, 0x05, 0x06
 _RESPONSE, _MANAGEMENT_RESPONSE, _TEXT_RESPONSE, _DATA_IN, _R2T = 0x21, 0x22, 0x24, 0x25, 0x31
 _IMMEDIATE, _FINAL, _READS, _WRITES = 0x40, 0x80, 0x40, 0x20
 _HEADER = 48
@@ -101,6 +101,10 @@ class RawSession:
         """Drops the connection without a logout."""
         self.connected = False
         self.socket.close()
+
+    def logout(self) -> None:
+        assert self.wait([self._request(_IMMEDIATE | _LOGOUT, 0, 0, b"")])
+        self.close()
 
     def _login(self, isid: int, stage: int, then: int, keys: Mapping[str, str]) -> None:
         text = "".join(f"{key}={value}\0" for key, value in keys.items()).encode()

@@ -123,6 +123,7 @@ def lose_two_servers(survivor, lost, load):
     assert not survivor.copygate(give_up)["changed"]
     assert "volume accept" in survivor.advice()
     assert {"/guest", "/vol1"} <= {one["path"] for one in survivor.copygate("volume accept --all")}
+    load.log_out_when_refused()
     load.check()
     guest(survivor, "read", 2)
     survivor.run(f"qemu-io -f raw -r -c 'read -P 9 1G {BULK}' {URI}")
