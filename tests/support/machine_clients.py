@@ -53,7 +53,8 @@ class Load:
     def log_out_when_refused(self):
         """The remedy for an outdated cache."""
         self._log_out.set()
-        wait_until(lambda: not self._log_out.is_set(), "a refusal", limits=2)
+        wait_until(lambda: self._error or not self._log_out.is_set(), "a refusal", limits=2)
+        assert self._error is None, self._error
 
     def _run(self):
         self._network.move_thread_here()
