@@ -30,12 +30,12 @@ from gateway.units import format_size
 from gateway.volume_rules import Operation
 from gateway.volumes import namespace, permission, rewriting, space, usage
 from gateway.volumes.names import MARK, volume_path
-from gateway.volumes.salvage import Salvage, is_damage
 from gateway.volumes.space import DEFAULT_POOL
 from gateway.volumes.writing import open_for_writing, refuse_in_use, refuse_read_only
 lazy from gateway import core
 lazy from gateway.backup.layout import union
 lazy from gateway.backup.operations import volume_pools
+lazy from gateway.images.export import export_volume
 lazy from gateway.images.source import check_source, open_source
 lazy from gateway.records import Volume
 
@@ -155,26 +155,14 @@ class Images:
         with naming(name):
             chosen = target.choose_format(file, wanted, monitor)
             target.check_target(file, overwrite=overwrite)
-            namespace.get(self._session, path)
-            permission.check(self._session, path, Operation.OPEN)
             began = time.monotonic()
-            with (
-                self._session.core() as client,
-                _open(client, path, read_only=True) as opened,
-                _advising_salvage(),
-            ):
-                salvage = Salvage(opened, check=monitor.check) if skip_damaged else None
-                disk = volume_io.as_disk(opened, monitor, salvage)
-                data_bytes = disk.data_bytes()
-                chunks = volume_io.read_chunks(disk, threads, monitor, "export")
-                with contextlib.closing(chunks):
-                    target.write_image(
-                        file, chosen, chunks, monitor,
-                        size=disk.size, data_bytes=data_bytes, overwrite=overwrite,
-                    )  # fmt: skip
+            size, data_bytes, lost = export_volume(
+                self._session, path, file, chosen, monitor,
+                overwrite=overwrite, skip_damaged=skip_damaged, threads=threads,
+            )  # fmt: skip
         return ImageCopy(
-            path, name, chosen.disk, disk.size, data_bytes, _since(began),
-            compression=chosen.compression, lost=_lost(salvage) if salvage else (),
+            path, name, chosen.disk, size, data_bytes, _since(began),
+            compression=chosen.compression, lost=tuple(LostRange(*one) for one in union(lost)),
         )  # fmt: skip
 
 
@@ -407,20 +395,6 @@ class _Import:
 
 def _open(client: core.Client, path: str, *, read_only: bool = False) -> core.Volume:
     return client.open_volume(path, read_only=read_only, io_timeout=float(STORE_TIMEOUT))
-
-
-@contextlib.contextmanager
-def _advising_salvage() -> Iterator[None]:
-    try:
-        yield
-    except CopygateError as error:
-        if is_damage(error):
-            error.hint = "see `copygate status`; add --skip-damaged to export the rest"
-        raise
-
-
-def _lost(salvage: Salvage) -> tuple[LostRange, ...]:
-    return tuple(LostRange(*one) for one in union(salvage.lost))
 
 
 def _file_and_name(image: ImageFile) -> tuple[Path | IO[bytes], str]:
