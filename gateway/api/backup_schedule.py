@@ -64,6 +64,8 @@ class BackupJob:
     metrics_file: str | os.PathLike[str] | None = None
     max_age: int | str = MAX_AGE
     """The age at which a backup is reported as late: seconds, or text such as "36h"."""
+    no_encryption: bool = False
+    """Allows a new S3 target without `key_file`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,8 +153,9 @@ class _Run:
         self._metrics = MetricsFile(path, job.target, max_age_s)
         self._log = JobLog(session, BACKUP, backup_target(job.target), max_age_s, monitor.notify)
         self._backups = Backups(
-            session, job.target, job.key_file, endpoint=job.endpoint, region=job.region
-        )
+            session, job.target, job.key_file,
+            endpoint=job.endpoint, region=job.region, no_encryption=job.no_encryption,
+        )  # fmt: skip
         self._failures: list[BackupFailure] = []
         self._listed: dict[str, bytes] = {}
         """The UUID of each volume that only `all_volumes` has selected, by path."""

@@ -47,10 +47,10 @@ RATE_MIN = 64 << 10
 class Backups(Restoring):
     """The backups in `target`: a directory or s3://BUCKET/PREFIX.
 
-    `key_file` holds the encryption key as 64 hexadecimal digits. S3 credentials come from the
-    AWS_ variables, which `endpoint` and `region` override. Only `create` and the restores need
-    a cluster. `streams` is the number of objects that are copied concurrently, and progress is
-    reported in percent.
+    `key_file` holds the encryption key as 64 hexadecimal digits. The first backup to an S3 target
+    needs a key or `no_encryption`. S3 credentials come from the AWS_ variables, which `endpoint`
+    and `region` override. Only `create` and the restores need a cluster. `streams` is the number
+    of objects that are copied concurrently, and progress is reported in percent.
     """
 
     @cancellation.operation

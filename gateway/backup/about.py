@@ -8,6 +8,7 @@ import re
 import secrets
 from typing import Any
 
+from gateway.backup import encryption
 from gateway.backup.names import ours
 from gateway.backup.seal import Seal
 from gateway.backup.target import Target
@@ -20,11 +21,17 @@ FORMAT = 1
 _KEY_HINT = "use the same --key-file setting as for the first backup to this target"
 
 
-def open_target(target: Target, seal: Seal, *, create: bool) -> tuple[str, bool]:
+def open_target(
+    target: Target, seal: Seal, *, create: bool, no_encryption: bool = False
+) -> tuple[str, bool]:
     """Checks the format and the key. Returns the target's ID, and whether the target is new.
 
-    With `create`, ABOUT is written if it is missing or damaged.
+    With `create`, ABOUT is written if it is missing or damaged. A new target in S3 needs a key
+    or `no_encryption`.
     """
+    is_undecided = encryption.is_undecided(
+        target.url, has_key=bool(seal.key), no_encryption=no_encryption
+    )
     try:
         return _checked(target, seal, _read(target)), False
     except NotFoundError:
@@ -32,6 +39,8 @@ def open_target(target: Target, seal: Seal, *, create: bool) -> tuple[str, bool]
     except ValueError, KeyError, TypeError:
         state = "damaged"
     known = _id_from_backups(target, seal, state)
+    if create and known is None and is_undecided:
+        raise encryption.undecided_error(target.url)
     if create and state == "damaged":
         _write(target, seal, known or _id_of_place(target))
     elif create:

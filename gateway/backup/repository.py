@@ -41,11 +41,20 @@ class Repository:
     """``create`` makes one where there is none. Raises NotFoundError if there is none, AccessError
     if the key is another one."""
 
-    def __init__(self, target: Target, key: bytes | None, *, create: bool = False) -> None:
+    def __init__(
+        self,
+        target: Target,
+        key: bytes | None,
+        *,
+        create: bool = False,
+        no_encryption: bool = False,
+    ) -> None:
         self.target = target
         self.seal = Seal(key)
         self.damage = Damage(target)
-        self.id, self.is_new = open_target(target, self.seal, create=create)
+        self.id, self.is_new = open_target(
+            target, self.seal, create=create, no_encryption=no_encryption
+        )
 
     def read(self, name: str) -> bytes:
         """The content of an object."""
@@ -265,7 +274,7 @@ class Repository:
         if (plan.host, plan.pid) != (backup.host, backup.pid):
             raise given_up
         # Somebody else may have made the target at the same moment, with another key.
-        open_target(self.target, self.seal, create=True)
+        open_target(self.target, self.seal, create=True, no_encryption=not self.seal.key)
         self.write(f"maps/{backup.id}", layout.encode(pieces))
         record = asdict(backup)
         if any(record.pop("origin").values()):

@@ -5,7 +5,6 @@ The variables and files are those of the AWS command line. The object store libr
 and panics on a malformed value, so every value is checked here before a client exists.
 """
 
-import configparser
 import functools
 import ipaddress
 import os
@@ -15,6 +14,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from gateway.backup import aws_profile
 from gateway.errors import ConfigError
 from gateway.textfile import ENVIRONMENT_FILE, read_environment, read_text
 
@@ -61,7 +61,8 @@ def load(endpoint: str | None, region: str | None) -> Settings:
     """The arguments override the variables, which override the profile. Raises ConfigError."""
     profile_name = _variable("AWS_PROFILE", "AWS_DEFAULT_PROFILE")
     keys = _keys({name: _variable(name) for name in _KEYS}, "the environment")
-    profile = _profile(profile_name, needed=keys is None)
+    endpoint = endpoint or _variable(*ENDPOINTS, "AWS_ENDPOINT")
+    profile = aws_profile.read(profile_name, needs_keys=keys is None, needs_endpoint=not endpoint)
     if keys is None and not _asks_for_no_keys():
         source = f"the profile '{profile_name or 'default'}'"
         keys = _keys({name: profile.get(name.lower(), "") for name in _KEYS}, source)
@@ -69,7 +70,7 @@ def load(endpoint: str | None, region: str | None) -> Settings:
             raise _no_credentials(profile, source)
     region = region or _variable("AWS_REGION", "AWS_DEFAULT_REGION") or profile.get("region")
     region = _region(region)
-    endpoint = endpoint or _variable(*ENDPOINTS, "AWS_ENDPOINT") or profile.get("endpoint_url")
+    endpoint = endpoint or profile.get("endpoint_url")
     bundle = _variable("AWS_CA_BUNDLE") or profile.get("ca_bundle")
     return Settings(
         _endpoint(endpoint) if endpoint else None,
@@ -81,7 +82,8 @@ def load(endpoint: str | None, region: str | None) -> Settings:
 
 def of_profile(name: str, endpoint: str | None, region: str | None) -> Settings:
     """As `load`, but the variables are meant for another store, and do not override the profile."""
-    profile, source = _profile(name, needed=True), f"the profile '{name}'"
+    profile = aws_profile.read(name, needs_keys=True, needs_endpoint=not endpoint)
+    source = f"the profile '{name}'"
     keys = _keys({key: profile.get(key.lower(), "") for key in _KEYS}, source)
     if keys is None or "role_arn" in profile:
         raise ConfigError(
@@ -161,42 +163,6 @@ def _no_credentials(profile: Mapping[str, str], source: str) -> ConfigError:
         hint="set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or add them to ~/.aws/credentials; "
         f"to use the role of an EC2 instance, set {INSTANCE_CREDENTIALS}=1",
     )
-
-
-def _profile(name: str, *, needed: bool) -> dict[str, str]:
-    """The settings of a profile. Unless it is `needed`, a file that cannot be read is skipped."""
-    chosen = name or "default"
-    places = (
-        (_variable("AWS_CONFIG_FILE") or "~/.aws/config", {f"profile {chosen}", chosen}),
-        (_variable("AWS_SHARED_CREDENTIALS_FILE") or "~/.aws/credentials", {chosen}),
-    )
-    found: list[Mapping[str, str]] = []
-    for file, titles in places:
-        try:
-            sections = _sections(Path(os.path.expanduser(file)))  # noqa: PTH111 - never raises
-        except ConfigError:
-            if needed:
-                raise
-            continue
-        found += [values for title, values in sections.items() if " ".join(title.split()) in titles]
-    if name and needed and not found:
-        raise ConfigError(
-            f"the AWS profile '{name}' does not exist",
-            hint=f"add it to {places[1][0]}, or choose another profile",
-        )
-    return {key: value for values in found for key, value in values.items()}
-
-
-def _sections(path: Path) -> Mapping[str, Mapping[str, str]]:
-    parser = configparser.RawConfigParser(strict=False)
-    if os.path.exists(path):  # noqa: PTH110 - False also in the home directory of another user
-        try:
-            parser.read_string(read_text(path, "the AWS settings", _FILE_MAX))
-        except configparser.Error:  # its text quotes the line, which can be a secret
-            raise ConfigError(
-                "the AWS settings are not in INI format", context={"file": path}
-            ) from None
-    return parser
 
 
 def _endpoint(text: str) -> str:

@@ -9,7 +9,7 @@ import click
 from gateway.api.backups import DAY_S, Backups
 from gateway.cli import backup_restore, backup_schedule
 from gateway.cli.app import PERIOD, SIZE, VOLUME, App, pass_app, table
-from gateway.cli.backup_options import on_target, streams_option
+from gateway.cli.backup_options import no_encryption_option, on_target, streams_option
 from gateway.cli.progress import progress_bar
 from gateway.errors import StorageError
 from gateway.units import format_size
@@ -36,6 +36,7 @@ for _command in (*backup_restore.COMMANDS, *backup_schedule.COMMANDS):
 @backup.command("create")
 @click.argument("volume", metavar="VOLUME[@NAME]", type=VOLUME)
 @on_target
+@no_encryption_option
 @streams_option
 @click.option(
     "--rate", type=SIZE, default=0,

@@ -34,11 +34,14 @@ def on_target(function: Callable[..., Any]) -> Callable[..., Any]:
         key_file: Path | None,
         endpoint: str | None,
         region: str | None,
+        no_encryption: bool = False,
         **kwargs: Any,
     ) -> Any:
         app = click.get_current_context().ensure_object(App)
         check_variables(has_key=key_file is not None)
-        backups = Backups(app, target, key_file, endpoint=endpoint, region=region)
+        backups = Backups(
+            app, target, key_file, endpoint=endpoint, region=region, no_encryption=no_encryption
+        )
         return function(*args, backups=backups, **kwargs)
 
     return wrapper
@@ -60,6 +63,9 @@ def check_variables(*, has_key: bool) -> None:
         click.echo(f"copygate: warning: {warning}", err=True)
 
 
+no_encryption_option = click.option(
+    "--no-encryption", is_flag=True, help="Allow a new S3 target without an encryption key."
+)
 streams_option = click.option(
     "--streams", type=click.IntRange(1, STREAMS_MAX), default=STREAMS, show_default=True,
     help="Number of backup objects to copy concurrently.",

@@ -7,7 +7,7 @@ import click
 
 from gateway.api.backup_schedule import MAX_AGE, BackupJob, run_backups
 from gateway.cli.app import PERIOD, SIZE, VOLUME, App, pass_app
-from gateway.cli.backup_options import check_variables, streams_option
+from gateway.cli.backup_options import check_variables, no_encryption_option, streams_option
 from gateway.cli.progress import progress_bar
 lazy from gateway.backup.streams import end_at_once, yield_processor
 
@@ -25,6 +25,7 @@ lazy from gateway.backup.streams import end_at_once, yield_processor
     help="A volume, directory or shell pattern that --all-volumes omits.",
 )  # fmt: skip
 @click.option("--key-file", type=click.Path(dir_okay=False), help="File with the encryption key.")
+@no_encryption_option
 @click.option("--endpoint", metavar="URL", help="S3 endpoint (default: AWS_ENDPOINT_URL).")
 @click.option("--region", help="S3 region (default: AWS_REGION).")
 @click.option(

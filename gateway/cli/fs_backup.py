@@ -75,6 +75,10 @@ def _damaged(backup: Backup) -> str:
 @_target
 @_key_file
 @click.option(
+    "--no-encryption", is_flag=True,
+    help="Allow an S3 target without a key, although its last backup is encrypted or it has none.",
+)  # fmt: skip
+@click.option(
     "--keep-last", type=click.IntRange(1), metavar="N",
     help="Afterwards, delete all but the latest N backups of this file system, and the last "
     "intact backup of each damaged file.",
@@ -87,6 +91,7 @@ def backup(
     name: str,
     target: str,
     key_file: Path | None,
+    no_encryption: bool,
     keep_last: int | None,
     **s3: str | None,
 ) -> int:
@@ -104,7 +109,7 @@ def backup(
             click.echo(f"copygate: warning: {warning}", err=True)
     backups = _open(app, target, key_file, s3)
     with progress_bar(app) as bar:
-        made = backups.create(name, Monitor(bar))
+        made = backups.create(name, Monitor(bar), no_encryption=no_encryption)
     pruned = backups.prune(made, keep_last) if keep_last else ()
     text = f"backup {made.id} of {name}: {counted(made.files)}, {format_size(made.live_bytes)}"
     text += f"; deleted {len(pruned)} older backups" if pruned else ""

@@ -29,6 +29,10 @@ lazy from gateway.setup.old_servers import plan
     help="Back up the volumes there every night. The whole [backup] table is shared.",
 )  # fmt: skip
 @click.option(
+    "--no-encryption", is_flag=True,
+    help="Allow a new S3 target although the [backup] table has no key_file.",
+)  # fmt: skip
+@click.option(
     "--mail-to", "to", metavar="ADDRESS[,...]",
     help="Mail alerts and the daily report there. The whole [report] table is shared.",
 )  # fmt: skip
@@ -50,6 +54,7 @@ def setup(
     token_file: Path | None,
     adopt: bool,
     backup_target: str | None,
+    no_encryption: bool,
     no_mount_check: bool,
     yes: bool,
     dry_run: bool,
@@ -82,17 +87,21 @@ def setup(
         join=join,
         adopt=adopt,
         check_mounts=not no_mount_check,
-        settings=_settings(mail, backup_target),
+        settings=_settings(mail, backup_target, no_encryption=no_encryption),
         witness=witness,
     )
     shared.set_up(app, request, token_file, yes=yes, dry_run=dry_run)
 
 
-def _settings(mail: dict[str, Any], backup_target: str | None) -> dict[str, dict[str, Any]]:
+def _settings(
+    mail: dict[str, Any], backup_target: str | None, *, no_encryption: bool
+) -> dict[str, dict[str, Any]]:
     settings = {"report": {key: value for key, value in mail.items() if value is not None}}
     if backup_target is not None and backup_target.startswith(location.S3):
         location.parse_bucket(backup_target)
         settings["backup"] = {"target": backup_target}
+        if no_encryption:
+            settings["backup"]["no_encryption"] = True
     elif backup_target is not None:
         settings["backup"] = {"target": str(location.parse_directory(backup_target).resolve())}
     return {table: values for table, values in settings.items() if values}

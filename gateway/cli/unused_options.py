@@ -91,6 +91,7 @@ RULES: dict[str, list[Rule]] = {
     "setup": [
         _require("--token-file", "--join", "join", refuses=True),
         _require("--no-mount-check", "--disk", "disks", refuses=True),
+        _require("--no-encryption", "--backup-target", "backup_target", refuses=True),
     ],
     "up": [
         _THREADS,

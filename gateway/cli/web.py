@@ -65,6 +65,7 @@ def web(app: App, *, listen: str, url: str | None, child: bool, **options: Any) 
     setup_log(app.log_level)
     backup = (ctx.find_root().default_map or {}).get("backup", {}).get("run", {})
     access = {key: backup.get(key) for key in ("key_file", "endpoint", "region")}
+    access["no_encryption"] = backup.get("no_encryption", False)
     pace = {key: backup[key] for key in ("rate", "streams") if key in backup}
     job = BackupJob(target=backup["target"], **access, **pace) if "target" in backup else None
     settings = Settings(

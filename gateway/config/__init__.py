@@ -45,7 +45,7 @@ _KEYS = {
     "fs": "data service listen advertise etcd etcd_prefix etcd_ca etcd_cert etcd_key etcd_user "
     "etcd_password_file etcd_discovery etcd_quota lease allow_remote metrics group",
     "backup": "target volumes groups all_volumes exclude key_file endpoint region keep "
-    "keep_last streams rate metrics_file max_age",
+    "keep_last streams rate metrics_file max_age no_encryption",
     "report": "to from smtp smtp_tls smtp_ca smtp_user smtp_password_file daily_at state_dir",
     "replicate": "to to_identity every max_age pool keep rate",
     "iscsi": "gateway metrics run_dir timeout",
@@ -55,7 +55,7 @@ _KEYS = {
 _NOT_TEXT = {
     "addresses": "mds mds_grpc etcd to",
     "boolean": "json nbd_tls read_only allow_remote etcd_discovery shared tls all_volumes "
-    "chunkserver behind_proxy fair_admission",
+    "chunkserver behind_proxy fair_admission no_encryption",
     "groups": "groups",
     "integer": "threads replicas copysets leader_lease inflight_max keep_last streams",
     "list": "volume volumes exclude",

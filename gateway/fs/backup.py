@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from gateway.backup import location, s3_settings
+from gateway.backup import encryption, location, s3_settings
 from gateway.backup.seal import Seal, read_key
 from gateway.backup.target import Target
 from gateway.base.progress import Monitor
@@ -83,13 +83,14 @@ class Backups:
         self._open = partial(Target, url, endpoint=endpoint, region=region, profile=profile)
         self._seal = Seal(None if key_file is None else read_key(key_file))
 
-    def create(self, name: str, monitor: Monitor) -> Backup:
+    def create(self, name: str, monitor: Monitor, *, no_encryption: bool = False) -> Backup:
         """The file system stays in use. A failed backup is removed, or at least is not listed.
 
         Damaged data does not fail the backup: test `damaged` in the result."""
         with manage.open_link(self._cluster, name) as link:
             system = link.describe().file_system
             target = self._open(create=True)
+            self._check_encryption(target, name, no_encryption=no_encryption)
             if self._url.startswith(location.S3):
                 _keep_endpoint(system)
             opened = Slices.open(self._cluster, system, read_only=True)
@@ -176,6 +177,14 @@ class Backups:
             for done, _ in enumerate(parallel(load, names, STREAMS), 1):
                 monitor.report("restore", done, len(names), "parts")
             return manage.activate(link, system)
+
+    def _check_encryption(self, target: Target, name: str, *, no_encryption: bool) -> None:
+        """Each backup has its own key, so the last one stands for the user's choice."""
+        has_key = bool(self._seal.key)
+        if encryption.is_undecided(self._url, has_key=has_key, no_encryption=no_encryption):
+            earlier = self._manifests(target, name) or self._manifests(target, None)
+            if not earlier or earlier[-1][1]["key"]:
+                raise encryption.undecided_error(self._url)
 
     def _find(self, target: Target, source: str) -> tuple[str, dict[str, Any]]:
         found = self._manifests(target, None)

@@ -57,9 +57,16 @@ class Connection:
         key_file: str | os.PathLike[str] | None = None,
         endpoint: str | None = None,
         region: str | None = None,
+        no_encryption: bool = False,
     ) -> Backups:
-        """The backups in a directory or an S3 bucket. `key_file` encrypts and decrypts them."""
-        return Backups(self._session, os.fspath(target), key_file, endpoint=endpoint, region=region)
+        """The backups in a directory or an S3 bucket. `key_file` encrypts and decrypts them.
+
+        The first backup to an S3 target needs `key_file` or `no_encryption`.
+        """
+        return Backups(
+            self._session, os.fspath(target), key_file,
+            endpoint=endpoint, region=region, no_encryption=no_encryption,
+        )  # fmt: skip
 
     def run_backups(
         self,

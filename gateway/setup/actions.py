@@ -4,6 +4,7 @@
 import contextlib
 import grp
 import os
+import pwd
 import secrets
 import shutil
 import subprocess
@@ -15,17 +16,18 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
-from gateway import cancellation, filestat
+from gateway import cancellation, filestat, releases
 from gateway.api import join
 from gateway.api.copysets import Copysets
 from gateway.api.pools import Pools
 from gateway.api.security import MACHINE_ROLES, Security
 from gateway.api.users import Users
+from gateway.backup import encryption
 from gateway.base import token as token_text
 from gateway.base.progress import NoticeCallback, ProgressCallback
 from gateway.base.session import Session
 from gateway.client import listed
-from gateway.daemon import data_disk
+from gateway.daemon import data_disk, installation
 from gateway.errors import (
     AccessError,
     BusyError,
@@ -34,7 +36,9 @@ from gateway.errors import (
     InvalidArgumentError,
     NotFoundError,
     UnavailableError,
+    UnsupportedError,
 )
+from gateway.health import health
 from gateway.proto.pools_pb2 import SetPoolReplicasRequest
 from gateway.report import mailing, smtp
 from gateway.rpc.endpoint import parse_endpoint
@@ -305,8 +309,15 @@ class Actions:
     def try_backup(self, values: Mapping[str, Any]) -> None:
         """Gives an empty directory to the units' user, who must then be able to write to it."""
         target = values["target"]
+        no_encryption = values.get("no_encryption", False)
+        is_undecided = encryption.is_undecided(
+            target, has_key="key_file" in values, no_encryption=no_encryption
+        )
+        if "no_encryption" in values:
+            _require_upgraded_servers()
         if not target.startswith("/"):
-            self._list_bucket(values)
+            if not self._list_bucket(values) and is_undecided:
+                raise encryption.undecided_error(target)
             return
         if not any(path.name != "lost+found" for path in Path(target).iterdir()):
             with contextlib.suppress(PermissionError):  # a share may map root to another user
@@ -319,9 +330,11 @@ class Actions:
                 hint=f"run: chown -R {SERVICE_USER}: {target}",
             )
 
-    def _list_bucket(self, values: Mapping[str, Any]) -> None:
-        """In a unit, which reads the credentials as the timer's will. 3: there is no backup yet."""
+    def _list_bucket(self, values: Mapping[str, Any]) -> bool:
+        """Whether it is a target already. Runs in a unit, with the timer's AWS settings."""
         command = ["systemd-run", "--quiet", "--wait", "--pipe", "--collect"]
+        # The timer would not see an endpoint in root's ~/.aws, and would go to Amazon.
+        command.append(f"--setenv=HOME={pwd.getpwnam(SERVICE_USER).pw_dir}")
         for path in (
             layout.ENVIRONMENT,
             f"{layout.ETC}/shared/backup.env",
@@ -339,6 +352,7 @@ class Actions:
                 " ".join(done.stderr.removeprefix("copygate: ").split()),
                 hint=f"the AWS_ variables belong in {layout.ETC}/backup.env",
             )
+        return done.returncode == 0
 
     def try_report(self, values: Mapping[str, Any]) -> None:
         if missing := [key for key in ("to", "from", "smtp") if key not in values]:
@@ -355,3 +369,15 @@ class Actions:
         )
         with session("machine") as mds:
             mailing.mail_test(mds, server, smtp.parse_addresses(to, "to"))
+
+
+def _require_upgraded_servers() -> None:
+    """No service of an earlier release starts with a key in its configuration that it lacks."""
+    with session("machine") as mds:
+        daemons = health.status(mds).daemons
+    for one in daemons:
+        if one.kind == "mds" and releases.is_older(one.version or "0", installation.THIS.version):
+            raise UnsupportedError(
+                f"{one.host or one.name} runs a release that does not know no_encryption",
+                hint="upgrade all servers first",
+            )

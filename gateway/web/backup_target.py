@@ -24,19 +24,21 @@ class BackupTarget:
     def open(self, cluster: Connection) -> Backups:
         job = self.job
         return cluster.backups(
-            job.target, key_file=job.key_file, endpoint=job.endpoint, region=job.region
-        )
+            job.target, key_file=job.key_file,
+            endpoint=job.endpoint, region=job.region, no_encryption=job.no_encryption,
+        )  # fmt: skip
 
     def expire(self) -> None:
         self.latest.expire()
         self.all.expire()
 
-    def command_values(self) -> dict[str, str]:
+    def command_values(self) -> dict[str, str | bool]:
         """For the equivalent commands."""
         job = self.job
         return {
             "target": job.target,
             "key_file": os.fspath(job.key_file or ""),
+            "no_encryption": job.no_encryption,
             "endpoint": job.endpoint or "",
             "region": job.region or "",
             "rate": str(job.rate or ""),

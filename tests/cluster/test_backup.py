@@ -235,7 +235,8 @@ def test_a_killed_backup_to_s3_goes_on_and_pruning_leaves_nothing(
             for name, value in swift.environment.items():
                 patch.setenv(name, value)
             # Swift cannot tell who was first.
-            made = pool.map(lambda _: Repository(Target(target), None, create=True).id, range(4))
+            new = {"create": True, "no_encryption": True}
+            made = pool.map(lambda _: Repository(Target(target), None, **new).id, range(4))
             assert len(set(made)) == 1
         store.write(1, (0, 64 * MIB))
         swift.throttle("/maps/")  # without them it cannot end
@@ -279,7 +280,10 @@ def test_s3_may_be_full_or_cut_off_and_what_it_has_damaged_is_found(
         swift.make_bucket("backups")
         target, environment = "s3://backups", CLEAN_ENV | swift.environment
         swift.limit("backups", 10 * MIB)
-        refused = store.run("backup", "create", "disk", target, env=environment, status=9)
+        create = ("backup", "create", "disk", target)
+        assert "--no-encryption" in store.run(*create, env=environment, status=2).stderr
+        assert not swift.objects("backups", "")
+        refused = store.run(*create, "--no-encryption", env=environment, status=9)
         assert "the backup target is full" in refused.stderr
         swift.limit("backups", 1 << 30)
         before = len(swift.objects("backups", "pieces"))

@@ -141,9 +141,16 @@ def test_target_with_a_profile_gets_other_keys_than_the_data(shares, s3, tmp_pat
         monkeypatch.setattr(shares.stack, "env", dict(shares.stack.env))
         shares.stack.env |= {"AWS_CONFIG_FILE": str(config), "AWS_ACCESS_KEY_ID": key}
         shares.stack.env["AWS_SECRET_ACCESS_KEY"] = SECRET
-        shares.fs("backup", "empty", other.url("to"), "--profile", "offsite")
+        back_up = ("backup", "empty", other.url("to"), "--profile", "offsite")
+        shares.fs(*back_up, status=2)
+        assert not other.objects()
+        shares.fs(*back_up, "--no-encryption")
         place = ("--data", s3.url("restored"))
         shares.fs("restore", other.url("to"), "empty", "again", "--profile", "offsite", *place)
         assert other.objects("to")
         assert s3.objects("restored")
         assert not s3.objects("to") | other.objects("restored")
+        (tmp_path / "key").write_text("5a" * 32)
+        shares.fs(*back_up)
+        shares.fs(*back_up, "--key-file", str(tmp_path / "key"))
+        shares.fs(*back_up, status=2)  # the key was forgotten

@@ -10,13 +10,16 @@ from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
+from support.s3_faults import S3
 
+from gateway.backup import s3_settings
 from gateway.backup.repository import Repository
 from gateway.backup.s3_settings import INSTANCE_CREDENTIALS
 from gateway.backup.store import UnansweredError
 from gateway.backup.target import Target
 from gateway.config.environment import check_backup_variables
 from gateway.errors import AccessError, ConfigError, InvalidArgumentError
+from gateway.setup.actions import Actions
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -143,6 +146,73 @@ def test_named_profile_is_not_mixed_with_the_variables(keys, monkeypatch, tmp_pa
     for name in ("none", "absent"):
         with pytest.raises(ConfigError, match=name):
             Target("s3://bucket", profile=name)
+
+
+OWN = "http://127.0.0.1:1"
+NESTED = f"s3 =\n  addressing_style = path\n  endpoint_url = {OWN}\n"
+
+
+@pytest.mark.parametrize(
+    ("config", "endpoint"),
+    [
+        (f"[profile b]\nservices = x\nendpoint_url = {OWN}/all\n[services x]\n{NESTED}", OWN),
+        (f"[profile b]\n{NESTED}", OWN),
+        (f'[profile "b"]\nendpoint_url = {OWN}', OWN),
+        (f"[profile b]\nservices = x\n[services x]\nsqs =\n  endpoint_url = {OWN}", None),
+        ("[profile b]\nuse_fips_endpoint = false", None),
+        (f"[profile b]\nservices = y\n[services x]\n{NESTED}", ConfigError),
+        (f"[profile b]\nservices = x\n[services x]\ns3 =\nendpoint_url = {OWN}", ConfigError),
+        (f"[profile b]\nendpoint-url = {OWN}", ConfigError),
+        (f"[profile b]\noutput = json\n  endpoint_url = {OWN}", ConfigError),
+        (f"[profile misspelt]\nendpoint_url = {OWN}", ConfigError),
+        (f"endpoint_url = {OWN}", ConfigError),
+    ],
+)
+@pytest.mark.usefixtures("keys")
+def test_profiles_endpoint_is_never_replaced_by_amazons(config, endpoint, monkeypatch, tmp_path):
+    """Only the settings are loaded, so no request is sent."""
+    (tmp_path / "config").write_text(config)
+    monkeypatch.setenv("AWS_CONFIG_FILE", str(tmp_path / "config"))
+    monkeypatch.setenv("AWS_PROFILE", "b")
+    assert s3_settings.load(None, None).endpoint == os.environ["AWS_ENDPOINT_URL"]
+    monkeypatch.delenv("AWS_ENDPOINT_URL")
+    if endpoint is ConfigError:
+        with pytest.raises(ConfigError):
+            s3_settings.load(None, None)
+        return
+    assert s3_settings.load(None, None).endpoint == endpoint
+    (tmp_path / ".aws").mkdir()
+    (tmp_path / ".aws/credentials").write_text("[b]\naws_access_key_id=p\naws_secret_access_key=s")
+    wanted = endpoint or s3_settings.amazon("us-east-1")
+    assert s3_settings.of_profile("b", None, None).endpoint == wanted
+    (tmp_path / "config").unlink()
+    with pytest.raises(ConfigError, match="AWS_CONFIG_FILE"):
+        s3_settings.load(None, None)
+
+
+def test_new_bucket_needs_a_key_or_the_choice_of_none(tmp_path, monkeypatch):
+    with S3(tmp_path) as s3:
+        for name, value in s3.environment.items():
+            monkeypatch.setenv(name, value)
+        plain = Target(s3.url("plain"))
+        with pytest.raises(ConfigError, match="need an encryption key"):
+            Repository(plain, None, create=True)
+        with pytest.raises(ConfigError, match="exclude each other"):
+            Repository(plain, bytes(32), create=True, no_encryption=True)
+        assert not s3.objects()
+        assert Repository(plain, None, create=True, no_encryption=True).is_new
+        assert not Repository(plain, None, create=True).is_new
+        assert Repository(Target(s3.url("secret")), bytes(32), create=True).is_new
+
+
+def test_setup_refuses_a_new_bucket_without_a_key(monkeypatch):
+    actions, values = object.__new__(Actions), {"target": "s3://bucket"}
+    monkeypatch.setattr(Actions, "_list_bucket", lambda *_: False)  # it needs systemd
+    with pytest.raises(ConfigError, match="need an encryption key"):
+        actions.try_backup(values)
+    actions.try_backup(values | {"key_file": "/key"})
+    monkeypatch.setattr(Actions, "_list_bucket", lambda *_: True)
+    actions.try_backup(values)
 
 
 def test_endpoint_option_overrides_every_variable(keys, monkeypatch):
