@@ -7,7 +7,7 @@ object stores and encryption are large.
 
 from datetime import UTC, datetime
 from pathlib import Path
-lazy from collections.abc import Sequence
+lazy from collections.abc import Callable, Sequence
 lazy from threading import Event
 
 from gateway import cancellation, filestat
@@ -137,15 +137,16 @@ class Backups(Restoring):
         self,
         name: str | None = None,
         *,
-        deep: bool = False,
+        deep: bool = True,
         streams: int = STREAMS,
         progress: ProgressCallback | None = None,
         cancel: Event | None = None,
     ) -> Verification:
-        """Checks that the objects of one backup (see `get`), or of all, exist and have their size.
+        """Reads one backup (see `get`), or all, and compares the checksums.
 
-        `deep` also reads all data and compares the checksums. Damage does not raise an error: test
-        `ok` in the result. It is recorded at the target, so that new backups do not inherit it.
+        `deep=False` checks only that the objects exist and have their sizes. Damage does not raise
+        an error: test `ok` in the result. It is recorded at the target, so that new backups do not
+        inherit it.
         """
         monitor = Monitor(progress, cancel)
         check_start(streams, monitor)
@@ -168,11 +169,15 @@ class Backups(Restoring):
 
         `keep="24h,7d"` retains each volume's last backup of each of 24 hours and 7 days, and
         `keep_last` its latest backups. Both also retain the complete sets of each group. `volumes`
-        and `cluster` (see `list`) limit which backups are deleted; an empty list selects none.
+        limits which backups are deleted; an empty list selects none.
+
+        Apart from `ids`, only one cluster's backups and interrupted work are deleted: those of
+        `cluster` (see `list`), or else of the connection's. Without either, the rules raise
+        InvalidArgumentError if several clusters use the target.
 
         The rules spare the backups of a volume that is partially rewritten. If the connection has
         a cluster that cannot be asked for these volumes, its error is raised and nothing is
-        deleted. `offline` applies the rules without asking.
+        deleted. `offline` applies the rules as if there were no cluster.
 
         Interrupted backups that are older than `give_up` (seconds, or text such as "12h")
         are discarded. An interrupted restore keeps its backup, unless it is that old too and
@@ -188,6 +193,7 @@ class Backups(Restoring):
         return prune(
             self._repository(), ids, policy, give_up_s,
             restores=give_up_restores, dry_run=dry_run,
+            own=(lambda: None) if offline else self._own_cluster,
             mixed=set if offline else self._mixed_volumes,
         )  # fmt: skip
 
@@ -195,21 +201,26 @@ class Backups(Restoring):
         """Returns what `prune()` without arguments would delete, and changes nothing."""
         return self.prune(dry_run=True)
 
+    def _own_cluster(self) -> str | None:
+        return self._asked(lambda: self._session.status().cluster_uuid)
+
     def _mixed_volumes(self) -> set[str]:
-        """The UUIDs of the volumes that are being rewritten. A target also works without a
-        cluster, and then there are none."""
-        session = self._session
+        """The UUIDs of the volumes that are being rewritten."""
+        entries = self._asked(lambda: tuple(namespace.walk(self._session, "/", recursive=True)))
+        return {volume.uuid.hex() for _, volume in entries or () if volume.rewrite}
+
+    def _asked[Answer](self, question: Callable[[], Answer]) -> Answer | None:
+        """None: the target is used without a cluster."""
         try:
-            entries = namespace.walk(session, "/", recursive=True)
-            return {volume.uuid.hex() for _, volume in entries if volume.rewrite}
+            return question()
         except OperationCancelledError:
             raise
         except CopygateError as error:
-            if isinstance(error, UnavailableError) and not _has_cluster(session):
-                return set()
+            if isinstance(error, UnavailableError) and not _has_cluster(self._session):
+                return None
             error.hint = (
-                "nothing was deleted, because only the cluster knows which volumes are partially "
-                "rewritten and need their backups; if it is gone, add --offline"
+                "nothing was deleted, because only the cluster knows which backups are its own, "
+                "and which its partially rewritten volumes need; if it is gone, add --offline"
             )
             raise
 

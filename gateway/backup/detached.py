@@ -49,6 +49,9 @@ class DetachedStore:
     def has(self, name: str) -> bool:
         return detached(lambda: self._store.has(name))
 
+    def is_archived(self, name: str) -> bool:
+        return detached(lambda: self._store.is_archived(name))
+
     def list(self, prefix: str) -> Iterator[Found]:
         found = self._store.list(prefix)
         while batch := detached(lambda: tuple(islice(found, _BATCH))):

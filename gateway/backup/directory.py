@@ -83,6 +83,10 @@ class Directory:
         with self._explained("check for an object", name):
             return filestat.is_file(self._root / name)
 
+    def is_archived(self, name: str) -> bool:
+        del name
+        return False
+
     def list(self, prefix: str) -> Iterator[Found]:
         with self._explained("list", prefix):
             yield from (found for found in self._files(prefix) if not _PART.fullmatch(found.name))

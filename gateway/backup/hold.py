@@ -37,6 +37,8 @@ def held(
     A hold stays after an exception if `outlasts` returns True for it. The next hold of the same
     `holder` replaces it, and until then it does not expire. Raises NotFoundError if the backup is
     marked as deleted, unless the holder is `resuming`.
+
+    The first word of `holder` is the UUID of its cluster. Other clusters do not give its hold up.
     """
     plan = Plan(**{field.name: getattr(backup, field.name) for field in fields(Plan)})
     # Without a volume, because the next backup of that volume would wait for this plan.
@@ -48,6 +50,8 @@ def held(
     try:
         try:
             repository.begin(plan)
+            if holder is not None:
+                repository.claim(plan.id, holder.partition(" ")[0])
         except OperationCancelledError:
             raise
         except CopygateError as error:  # the target may be full or read-only

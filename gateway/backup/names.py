@@ -19,7 +19,7 @@ _NAMES = {
     "deleted": _ID,
     "pieces": _ID + r"/[0-9a-f]{64}",
     "damaged": _ID + r"/[0-9a-f]{64}",
-    "unfinished": _ID + r"/(?:plan|[0-9a-f]{16})",
+    "unfinished": _ID + r"/(?:plan|[0-9a-f]{16}|cluster_[0-9a-f-]+)",
     "history": _ID + r"_[0-9a-f-]*_\d+_\d+",
 }
 

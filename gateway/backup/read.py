@@ -3,11 +3,13 @@
 
 from collections import defaultdict
 from collections.abc import Callable, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass
 
+from gateway.backup import archive
 from gateway.backup.layout import Piece
 from gateway.backup.repository import Repository
+from gateway.backup.store import ArchivedError
 from gateway.base.streams import parallel
 from gateway.errors import NotFoundError, StorageError
 
@@ -29,10 +31,9 @@ def verify(
     streams: int,
     report: Callable[[int], None],
 ) -> list[Fault]:
-    """Looks whether all objects are there and have their sizes; ``deep``: and their contents.
-
-    Pieces that are known to be damaged are always read. The findings are recorded at the target.
-    """
+    """Reads every object once. Without ``deep``, pieces are judged by their sizes, and only those
+    that are known to be damaged or found archived are read. The findings are recorded at the
+    target."""
     faults = []
     pieces: dict[str, Piece] = {}
     users: dict[str, list[str]] = defaultdict(list)
@@ -40,25 +41,30 @@ def verify(
         try:
             repository.backup(backup)
             needed = {piece.name: piece for piece in repository.pieces(backup)}
-        except (NotFoundError, StorageError) as error:
+            with suppress(NotFoundError):  # it is optional
+                repository.read(f"pools/{backup}")
+        except (NotFoundError, StorageError, ArchivedError) as error:
             faults.append(Fault(str(error.context["object"]), error.message, [backup]))
             continue
         pieces |= needed
         for name in needed:
             users[name].append(backup)
-    sizes = {found.name: found.size for found in repository.target.list("pieces")}
-    damaged = repository.damage.pieces()
+    listed = {f.name.removeprefix("pieces/"): f for f in repository.target.list("pieces")}
+    damaged, frozen = repository.damage.pieces(), set[str]()
+    if not deep:
+        present = [found for name, found in listed.items() if name in pieces and found.size]
+        frozen = archive.archived(repository.target, present)
 
     def problem(piece: Piece) -> str:
-        size = sizes.get(f"pieces/{piece.name}")
-        if size is None:
+        found = listed.get(piece.name)
+        if found is None:
             return "the object is missing"
-        if size != piece.stored:
-            return f"the object has {size} bytes, expected {piece.stored}"
-        if deep or piece.name in damaged:
+        if found.size != piece.stored:
+            return f"the object has {found.size} bytes, expected {piece.stored}"
+        if deep or piece.name in damaged or found.name in frozen:
             try:
                 repository.content(piece)
-            except (NotFoundError, StorageError) as error:
+            except (NotFoundError, StorageError, ArchivedError) as error:
                 return error.message
         return ""
 

@@ -11,17 +11,24 @@ import socket
 from collections.abc import Container, Iterable, Iterator, Sequence
 from dataclasses import asdict, dataclass, replace
 from datetime import UTC, datetime, timedelta
+from functools import partial
 
-from gateway.backup import history, layout
+from gateway.backup import archive, history, layout
 from gateway.backup.about import open_target
 from gateway.backup.damage import Damage
 from gateway.backup.history import in_order
 from gateway.backup.names import is_id, ours, owner
 from gateway.backup.records import Backup, Plan
 from gateway.backup.seal import Seal
-from gateway.backup.store import Found
+from gateway.backup.store import ArchivedError, Found
 from gateway.backup.target import Target
-from gateway.errors import BusyError, InvalidArgumentError, NotFoundError, StorageError
+from gateway.errors import (
+    BusyError,
+    InvalidArgumentError,
+    NoSpaceError,
+    NotFoundError,
+    StorageError,
+)
 
 log = logging.getLogger(__name__)
 
@@ -31,6 +38,7 @@ OBJECT_MAX = 1 << 32
 """Bytes of an unpacked object. The map of a backup takes about 35 MB for each TiB of data."""
 _RELEASED = 0
 """The process ID in the plan of a backup whose writer has stopped."""
+_CLAIM = "cluster_"
 
 
 class SupersededError(BusyError, StorageError):
@@ -110,20 +118,32 @@ class Repository:
         return self._listed(f"maps/{name}")
 
     def lost(self, pieces: Sequence[layout.Piece]) -> set[str]:
-        """The names of those that somebody has deleted, or that are known to be damaged."""
+        """The names of those that are missing, archived or known to be damaged."""
         writers = {piece.name.partition("/")[0] for piece in pieces}
-        sizes = {f.name: f.size for name in writers for f in ours(self.target, f"pieces/{name}")}
-        lost = {p.name for p in pieces if sizes.get(f"pieces/{p.name}") != p.stored}
-        return lost | (self.damage.pieces() & {piece.name for piece in pieces})
+        listed = {f.name: f for name in writers for f in ours(self.target, f"pieces/{name}")}
+        whole = {
+            piece.name: found
+            for piece in pieces
+            if (found := listed.get(f"pieces/{piece.name}")) and found.size == piece.stored
+        }
+        if frozen := archive.archived(self.target, list(whole.values())):
+            log.warning(
+                "%d objects at %s are in an archive storage class; exclude the target from the "
+                "lifecycle rules that archive objects",
+                len(frozen),
+                self.target.url,
+            )
+        usable = {name for name, found in whole.items() if found.name not in frozen}
+        return {piece.name for piece in pieces} - (usable - self.damage.pieces())
 
     def content(self, piece: layout.Piece) -> bytes:
-        """What is in a piece. If it is damaged, records that and raises StorageError."""
+        """What is in a piece. Raises StorageError or ArchivedError, and records the piece then."""
         name = f"pieces/{piece.name}"
         try:
             content = self.seal.open(name, self.target.get(name), layout.PIECE)
             if piece.name.rpartition("/")[2] == self.seal.digest(content):
                 return content
-        except StorageError:
+        except StorageError, ArchivedError:
             self.damage.record(piece.name)
             raise
         self.damage.record(piece.name)
@@ -169,6 +189,16 @@ class Repository:
         if not is_id(plan.id):
             raise InvalidArgumentError(f"'{plan.id}' is not a backup ID", hint="use new_id()")
         self.write(f"unfinished/{plan.id}/plan", json.dumps(asdict(plan)).encode())
+
+    def claim(self, name: str, cluster: str) -> None:
+        """Records whose backup or restore has begun, so that no other cluster gives it up."""
+        with contextlib.suppress(NoSpaceError):  # a restore must work from a full target
+            self.target.put(f"unfinished/{name}/{_CLAIM}{cluster}", b"")
+
+    def claims(self) -> dict[str, str]:
+        """The cluster of each unfinished backup or restore that has recorded it."""
+        names = (found.name for found in ours(self.target, "unfinished"))
+        return {owner(name): name.partition(_CLAIM)[2] for name in names if _CLAIM in name}
 
     def begin_from(self, plan: Plan, bases: Iterable[str]) -> Plan:
         """Begins with the first of these backups that is still there as the base."""
@@ -225,6 +255,9 @@ class Repository:
         return bool(notes) and notes <= self._notes(plan.id)
 
     def _notes(self, name: str) -> set[str]:
+        return {found for found in self._beside_plan(name) if _CLAIM not in found}
+
+    def _beside_plan(self, name: str) -> set[str]:
         found = {found.name for found in ours(self.target, f"unfinished/{name}")}
         return found - {f"unfinished/{name}/plan"}
 
@@ -287,7 +320,7 @@ class Repository:
 
     def forget(self, name: str) -> None:
         """Deletes the notes of a backup."""
-        self.target.delete(sorted(self._notes(name)))
+        self.target.delete(sorted(self._beside_plan(name)))
         # The plan last, see _take_over; and without it nobody would know what the others are.
         self.target.delete([f"unfinished/{name}/plan"])
 
@@ -322,10 +355,14 @@ class Repository:
         look: bool = False,
         deleting: Iterable[str] = (),
         restores: bool = False,
+        only: Container[str] | None = None,
     ) -> Orphans:
         """Deletes what no backup needs, or with ``look`` only tells. Unfinished backups that have
         written nothing for ``silent`` are given up, and with ``restores`` so are such restores.
-        With ``look``, ``deleting`` count as marked."""
+        ``only`` limits that to these IDs. With ``look``, ``deleting`` count as marked."""
+        again = partial(
+            self.sweep, silent, look=look, deleting=deleting, restores=restores, only=only
+        )
         # In this order: a backup that begins now sees the marks, and what it writes is not among
         # the objects; one that ends now is in one of the later lists.
         marks = self._by_id("deleted")
@@ -333,10 +370,10 @@ class Repository:
         kinds = ("pieces", "damaged", "maps", "history", "pools", "unfinished")
         objects = {f.name: f for kind in kinds for f in ours(self.target, kind)}
         before = self.names("backups")
-        working = self._working(silent, look=look, restores=restores)
+        working = self._working(silent, look=look, restores=restores, only=only)
         backups = self._by_id("backups")
         if before - backups.keys():  # see delete_records: a plan that we missed may build on it
-            return self.sweep(silent, look=look, deleting=deleting, restores=restores)
+            return again()
         bases = {plan.base for plan in working.values()} - {""}
         gone = (backups.keys() & marked) - bases
         staying = (backups.keys() - gone) | bases
@@ -344,7 +381,7 @@ class Repository:
             needed = self._needed(name)
             if needed is None and name in backups:
                 # One that is being written may have built on it: begin again, with what is now.
-                return self.sweep(silent, look=look, deleting=deleting, restores=restores)
+                return again()
             for piece in needed or ():
                 objects.pop(f"pieces/{piece.name}", None)
                 objects.pop(f"damaged/{piece.name}", None)
@@ -360,7 +397,7 @@ class Repository:
             # A backup goes before what it needs, and its mark last.
             for found in (records, unused, ended):
                 self.target.delete([one.name for one in found])
-            self.target.delete_parts(silent)
+            self.target.delete_parts(max(silent, SILENT) if working else silent)
         kept = sorted((backups.keys() & marked) - gone)
         return Orphans([*records, *unused, *ended], sorted(working), kept)
 
@@ -380,7 +417,9 @@ class Repository:
                 hint=f"delete this unrestorable backup with `copygate backup prune TARGET {name}`",
             ) from error
 
-    def _working(self, silent: timedelta, *, look: bool, restores: bool) -> dict[str, Plan]:
+    def _working(
+        self, silent: timedelta, *, look: bool, restores: bool, only: Container[str] | None
+    ) -> dict[str, Plan]:
         """The unfinished backups that are not given up."""
         now = datetime.now(UTC)
         ended = {owner(f.name): f.modified for f in ours(self.target, "backups")}
@@ -389,7 +428,8 @@ class Repository:
             # One that is there may be about to look whether it was given up: see finish.
             end = ended.get(name)
             is_recent = now - end < SILENT if end else now - last < silent
-            if is_recent or (plan.is_restore and not restores):
+            is_spared = not end and only is not None and name not in only
+            if is_recent or is_spared or (plan.is_restore and not restores):
                 working[name] = plan
             elif not look:
                 self.forget(name)

@@ -17,7 +17,7 @@ lazy from obstore.store import ObjectStore
 from gateway.backup import s3_errors
 from gateway.backup.location import parse_bucket
 from gateway.backup.s3_settings import Settings
-from gateway.backup.store import Found
+from gateway.backup.store import ArchivedError, Found
 from gateway.daemon.backoff import Backoff
 from gateway.errors import ConfigError, NotFoundError
 
@@ -195,6 +195,15 @@ class Bucket:
         except NotFoundError:
             return False
         return True
+
+    def is_archived(self, name: str) -> bool:
+        try:
+            with contextlib.suppress(NotFoundError), self._explained("read", name):
+                # HEAD succeeds for an archived object.
+                _repeated(lambda: obstore.get_range(self._patient, name, start=0, length=1))
+        except ArchivedError:
+            return True
+        return False
 
     def list(self, prefix: str) -> Iterator[Found]:
         with self._explained("list", prefix):

@@ -16,7 +16,7 @@ from obstore.exceptions import (
     UnauthenticatedError,
 )
 
-from gateway.backup.store import UnansweredError, full_error, missing_error
+from gateway.backup.store import ArchivedError, UnansweredError, full_error, missing_error
 from gateway.errors import AccessError, CopygateError, NotFoundError
 
 FULL = (
@@ -76,7 +76,6 @@ _HINTS = {
     "ExpiredToken": "renew the credentials",
     "InvalidToken": "renew the credentials",
     "TokenRefreshRequired": "renew the credentials",
-    "InvalidObjectState": "restore the objects from the archive storage class first",
 }
 
 
@@ -153,6 +152,13 @@ def translated(error: Exception, action: str, url: str, name: str) -> CopygateEr
         return full_error(context)
     if code == "NoSuchBucket":
         return NotFoundError("the bucket does not exist", context={"target": url})
+    if code == "InvalidObjectState":
+        return ArchivedError(
+            "the object is in an archive storage class, and cannot be read (InvalidObjectState)",
+            context=context,
+            hint="restore the objects from the archive first, and exclude this prefix from the "
+            "lifecycle rules that archive objects",
+        )
     if isinstance(error, FileNotFoundError):
         return missing_error(context)
     if isinstance(error, InvalidPathError):

@@ -78,7 +78,7 @@ class Seal:
             raise StorageError(
                 f"a backup object is damaged: {str(error) or 'checksum mismatch'}",
                 context={"object": name},
-                hint="run `copygate backup verify --deep` to find all damaged objects and backups",
+                hint="run `copygate backup verify` to find all damaged objects and backups",
             ) from error
 
     def _cipher(self, name: str) -> AESGCM:

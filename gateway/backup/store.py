@@ -6,13 +6,17 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Protocol
 
-from gateway.errors import CopygateError, NoSpaceError, NotFoundError, StorageError
+from gateway.errors import AccessError, CopygateError, NoSpaceError, NotFoundError, StorageError
 
 
 class UnansweredError(CopygateError):
     """The store fails or cannot be reached, so the state of the object is unknown."""
 
     exit_code = StorageError.exit_code
+
+
+class ArchivedError(AccessError):
+    """The object is intact, but the store does not return it until it is thawed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,6 +38,8 @@ class Store(Protocol):
     def get(self, name: str, *, first: bool = False) -> bytes: ...
 
     def has(self, name: str) -> bool: ...
+
+    def is_archived(self, name: str) -> bool: ...
 
     def list(self, prefix: str) -> Iterator[Found]: ...
 

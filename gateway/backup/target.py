@@ -65,6 +65,10 @@ class Target:
         """Whether an object exists."""
         return self._store.has(name)
 
+    def is_archived(self, name: str) -> bool:
+        """Whether an object, which must not be empty, is in an archive storage class."""
+        return self._store.is_archived(name)
+
     def list(self, prefix: str) -> Iterator[Found]:
         """The objects whose names start with `prefix` and a slash."""
         return self._store.list(prefix)

@@ -14,6 +14,7 @@ from gateway.backup import layout
 from gateway.backup.layout import Part, Piece, Range
 from gateway.backup.records import Backup, Origin, Plan
 from gateway.backup.repository import Repository
+from gateway.backup.store import ArchivedError
 from gateway.backup.turns import Turns
 from gateway.base.progress import Monitor
 from gateway.base.streams import Rate, parallel
@@ -88,8 +89,9 @@ class Writer:
             lost = repository.lost(there)
         if lost or base is None:
             log.warning(
-                "%s has lost or damaged objects that older backups need; this backup writes the "
-                "data again. Run `copygate backup verify` to see which backups can be restored",
+                "%s has lost, damaged or archived objects that older backups need; this backup "
+                "writes the data again. Run `copygate backup verify` to see which backups can be "
+                "restored",
                 repository.target.url,
             )
         self._known |= {_digest(piece): piece for piece in there if piece.name not in lost}
@@ -131,7 +133,7 @@ class Writer:
             return []
         try:
             return self._repository.pieces(self._plan.base)
-        except NotFoundError, StorageError:
+        except NotFoundError, StorageError, ArchivedError:
             return None
 
     def _write(

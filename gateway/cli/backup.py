@@ -16,8 +16,6 @@ from gateway.units import format_size
 lazy from gateway.backup.operations.results import BackupInfo, Pruned
 lazy from gateway.backup.streams import end_at_once, yield_processor
 
-_cluster = click.option("--cluster", metavar="ID", help="Only the backups from this cluster.")
-
 
 @click.group()
 def backup() -> None:
@@ -67,7 +65,7 @@ def create(app: App, *, volume: str, backups: Backups, streams: int, rate: int, 
 @backup.command("list")
 @on_target
 @click.option("--volume", type=VOLUME, help="Only the backups of this volume.")
-@_cluster
+@click.option("--cluster", metavar="ID", help="Only the backups from this cluster.")
 @click.option(
     "--max-age", type=PERIOD, metavar="PERIOD",
     help="Exit with status 1 if there is no backup, or if a volume's latest backup is older than "
@@ -105,20 +103,30 @@ def _print_backups(found: Sequence[BackupInfo], empty: str) -> None:
 @backup.command("verify")
 @on_target
 @click.argument("name", metavar="[BACKUP|VOLUME]", required=False)
-@click.option("--deep", is_flag=True, help="Also read all data and compare the checksums.")
+@click.option(
+    "--deep/--sizes-only", default=True,
+    help="Read all data (default), or check only that the objects exist and have their sizes.",
+)  # fmt: skip
 @streams_option
 @pass_app
 def verify(app: App, *, backups: Backups, name: str | None, deep: bool, streams: int) -> int:
-    """Verify that backups are complete.
+    """Verify that backups can be restored.
 
-    Every object that the backups need must exist and have the correct size. The exit status is 10
-    if an object is missing or damaged.
+    The command reads every object that the backups need, once, and compares its checksum. The exit
+    status is 10 if an object is missing, damaged or in an archive storage class.
     """
     with progress_bar(app) as bar:
         found = backups.verify(name, deep=deep, streams=streams, progress=bar)
     rows = [[fault.object, fault.problem, " ".join(fault.backups)] for fault in found.faults]
-    good = f"{len(found.backups)} backups verified, no problems found"
-    app.emit(found, lambda: table(["object", "problem", "affected backups"], rows, good))
+
+    def show() -> None:
+        checked = "checked by sizes only" if found.sizes_only else "verified"
+        good = f"{len(found.backups)} backups {checked}, no problems found"
+        table(["object", "problem", "affected backups"], rows, good)
+        if found.sizes_only:
+            click.echo("the data was not read; without --sizes-only, damage in it is found too")
+
+    app.emit(found, show)
     return 0 if found.ok else StorageError.exit_code
 
 
@@ -136,7 +144,10 @@ def verify(app: App, *, backups: Backups, name: str | None, deep: bool, streams:
     "--volume", "volumes", type=VOLUME, multiple=True,
     help="Only the backups of this volume. Can be repeated.",
 )  # fmt: skip
-@_cluster
+@click.option(
+    "--cluster", metavar="ID",
+    help="Prune for this cluster, as `list` shows it (default: the cluster that the command uses).",
+)  # fmt: skip
 @click.option("--dry-run", is_flag=True, help="Show what would be deleted, and change nothing.")
 @click.option(
     "--give-up", type=PERIOD, default=DAY_S, metavar="PERIOD",
@@ -148,7 +159,8 @@ def verify(app: App, *, backups: Backups, name: str | None, deep: bool, streams:
 )  # fmt: skip
 @click.option(
     "--offline", is_flag=True,
-    help="Do not ask the cluster which volumes are partially rewritten and need their backups.",
+    help="Do not ask the cluster which backups are its own, and which its partially rewritten "
+    "volumes need.",
 )  # fmt: skip
 @pass_app
 def prune(
@@ -156,6 +168,7 @@ def prune(
 ) -> None:
     """Delete old backups and unreferenced objects.
 
+    Other clusters' backups and interrupted work stay, unless BACKUP or --cluster names them.
     Volumes that were backed up as a group keep complete sets. Other backups can be written while
     this command runs.
     """
@@ -190,3 +203,5 @@ def _print_pruned(found: Pruned, summary: str, verb: str) -> None:
         click.echo(f"{name} is kept: its volume is partially rolled back or overwritten")
     for name in found.needed:
         click.echo(f"{name} {verb} deleted by a later prune: it is still in use")
+    for name in found.other_clusters:
+        click.echo(f"cluster {name[:8]} is left alone: prune for it with --cluster {name[:8]}")

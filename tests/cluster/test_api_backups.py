@@ -12,6 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
+from support.s3_faults import S3
 from support.tools import copygate_json, printed, same
 from support.up import Up
 from support.waiting import LIMIT_S, wait_until
@@ -269,8 +270,68 @@ def test_verify_and_prune_need_no_cluster(volume: str, backups: Backups, tmp_pat
     assert not found.ok
     assert [fault.backups for fault in found.faults] == [(second.id,)]
     assert offline.prune(second.id).size > len(CONTENT) // 2
-    keys = ["deleted", "orphans", "bytes", "unfinished", "needed", "spared"]
+    keys = ["deleted", "orphans", "bytes", "unfinished", "needed", "spared", "other_clusters"]
     assert list(to_json(offline.check())) == keys
+
+
+def test_archived_objects_are_named_and_not_built_on(
+    session: Session,
+    volume: str,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    with S3(tmp_path) as s3:
+        for name, value in s3.environment.items():
+            monkeypatch.setenv(name, value)
+        backups = Backups(session, s3.url("to"), no_encryption=True)
+        backups.create(volume)
+        pieces = set(s3.objects("to/pieces"))
+        s3.archived |= pieces
+        assert backups.create(volume).read == len(CONTENT), "without a verify before it"
+        assert "archive storage class" in caplog.text
+        before = s3.downloaded
+        assert backups.verify().ok, "the older backup is repaired too"
+        assert s3.downloaded - before < 1.1 * len(CONTENT), "shared objects are read once"
+
+        s3.archived.add(min(pieces))
+        with pytest.raises(AccessError, match="archive storage class"):
+            backups.export_image(volume, tmp_path / "image", skip_damaged=True)
+        for deep in (False, True):
+            (fault,) = backups.verify(deep=deep).faults
+            assert "archive storage class" in fault.problem
+        assert backups.create(volume).read == 4 * MIB
+        backups.restore(volume, f"{volume}-new")
+    assert holds_content(session, f"{volume}-new")
+
+
+def test_prune_leaves_another_clusters_backups_and_work_alone(
+    session: Session, destination: Session, volume: str, backups: Backups, tmp_path: Path
+) -> None:
+    theirs, other = Backups(destination, str(tmp_path / "target")), destination.status()
+    old, new = backups.create(volume), backups.create(volume)
+    with pytest.raises(NotFoundError, match="other clusters"):  # as in a rebuilt cluster
+        theirs.prune(keep_last=1, volumes=[volume])
+    cancelled(theirs.restore, old.id, f"{volume}-restored", streams=1)
+    for name in (volume, f"{volume}-first"):
+        Volumes(destination).create(name, 1 << 30)
+    their_old, _ = theirs.create(volume), theirs.create(volume)
+    with destination.core() as core, core.open_volume(f"{volume}-first") as opened:
+        opened.pwrite(CONTENT, 0)
+    cancelled(theirs.create, f"{volume}-first", streams=1)
+    for path in (tmp_path / "target/unfinished").rglob("*"):
+        os.utime(path, (1, 1))
+
+    done = backups.prune(keep_last=1, give_up=1, give_up_restores=True)
+    assert (done.deleted, done.needed, len(done.unfinished)) == ((old.id,), (old.id,), 2)
+    assert done.other_clusters == (other.cluster_uuid,)
+    assert backups.prune(keep_last=1, volumes=[volume]).deleted == ()
+    with pytest.raises(InvalidArgumentError, match="several clusters"):
+        backups.prune(keep_last=1, offline=True)
+    done = backups.prune(keep_last=1, cluster=other.cluster_uuid[:8], give_up_restores=True)
+    assert (done.deleted, done.unfinished) == ((their_old.id,), ())
+    assert backups.list(cluster=session.status().cluster_uuid) == (backups.get(new.id),)
+    assert not (tmp_path / "target/unfinished").exists()
 
 
 def test_volume_is_replicated_and_promoted(

@@ -153,7 +153,8 @@ def test_a_full_target_is_told_and_the_backup_goes_on_when_there_is_space(
         planned = store.run("backup", "prune", target, "--keep-last", "1", "--dry-run").stdout
         assert (old in planned, new in planned) == (True, False)
         assert store.ask("backup", "prune", target, "--keep-last", "1")["deleted"] == [old]
-        assert store.ask("backup", "verify", target, "--deep") == {"backups": [new], "faults": []}
+        verified = store.ask("backup", "verify", target)
+        assert verified == {"backups": [new], "faults": [], "sizes_only": False}
     finally:
         run("umount", "-l", target)
 
@@ -197,8 +198,9 @@ def test_damage_is_found_and_a_wrong_key_is_refused(store: Store, tmp_path: Path
     damage(flipped)
     short.write_bytes(short.read_bytes()[:-1])
     missing.unlink()
-    assert len(store.ask("backup", "verify", target, status=10)["faults"]) == 2
-    faults = store.ask("backup", "verify", target, "--deep", status=10)["faults"]
+    sized = store.ask("backup", "verify", target, "--sizes-only", status=10)
+    assert (len(sized["faults"]), sized["sizes_only"]) == (2, True)
+    faults = store.ask("backup", "verify", target, status=10)["faults"]
     assert {Path(fault["object"]).name for fault in faults} == {
         piece.name for piece in (flipped, short, missing)
     }

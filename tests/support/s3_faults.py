@@ -94,6 +94,8 @@ class S3:
         self.full_code = "QuotaExceeded"
         self.conditional = "honored"
         """What happens to a write's conditions: "honored", "ignored" or "refused" (501)."""
+        self.archived: set[str] = set()
+        """These objects are listed, but cannot be read until they are written again."""
         self.keys = {KEYS[0]}
         """The access keys that are valid."""
         self.requests: Counter[str] = Counter()
@@ -264,6 +266,8 @@ class S3:
         return error(403, "InvalidAccessKeyId")
 
     def _execute(self, request: Request) -> Reply:
+        if request.kind == "GET" and request.name in self.archived:
+            return error(403, "InvalidObjectState")
         if request.kind not in ("PUT", "DELETE"):
             return self._server(request)
         with self._changing:
@@ -288,6 +292,7 @@ class S3:
             if self._known.get(path, content) != content:
                 self.overwritten.append(request.name)
             self._known[path] = content
+            self.archived.discard(request.name)
         return reply
 
 

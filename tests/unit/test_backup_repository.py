@@ -1,7 +1,9 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Which backups a target lists, selects and prunes, despite other users, clusters and clocks."""
 
+import os
 import time
+from dataclasses import asdict, fields
 from pathlib import Path
 
 import pytest
@@ -10,6 +12,7 @@ from support.tools import copygate
 
 from gateway.api.backups import Backups
 from gateway.backup.about import ABOUT
+from gateway.backup.records import Plan
 from gateway.backup.repository import Repository
 from gateway.backup.target import Target
 from gateway.base.session import Session
@@ -110,7 +113,7 @@ def test_name_of_unrelated_volumes_is_refused(
     with pytest.raises(InvalidArgumentError, match="2 different volumes") as refused:
         backups.get("v")
     assert all(backup_id(number) in refused.value.hint for number in (0, 1))
-    with pytest.raises(InvalidArgumentError, match="2 different volumes"):
+    with pytest.raises(InvalidArgumentError, match=r"2 different volumes|several clusters"):
         backups.prune(keep_last=1, volumes=["v"])
 
 
@@ -123,9 +126,9 @@ def test_prune_deletes_only_selected_backups_and_dry_run_none(
         add(repository, record(20 + number, volume_uuid="theirs"), "bb")
     before = files(tmp_path)
     with pytest.raises(NotFoundError):
-        backups.prune(keep_last=1, volumes=["w", "misspelt"])
+        backups.prune(keep_last=1, volumes=["w", "misspelt"], cluster="a")
     with pytest.raises(InvalidArgumentError):
-        backups.prune(backup_id(1), volumes=["w"])
+        backups.prune(backup_id(1), volumes=["w"], cluster="a")
     with pytest.raises(InvalidArgumentError):
         backups.prune(keep_last=0)
     planned = backups.prune(keep_last=2, volumes=["v"], cluster="a", dry_run=True)
@@ -136,6 +139,42 @@ def test_prune_deletes_only_selected_backups_and_dry_run_none(
     assert before - files(tmp_path) == {tmp_path / name for name in planned.orphans}
 
 
+def test_prune_without_a_cluster_needs_the_name_of_one(
+    repository: Repository, backups: Backups
+) -> None:
+    for number in (1, 2):
+        add(repository, record(number))
+        add(repository, record(10 + number), "bb")  # a copy of the volume, with its UUID
+        add(repository, record(20 + number, volume_uuid="old"), None)
+    with pytest.raises(InvalidArgumentError, match="several clusters") as refused:
+        backups.prune(keep_last=1)
+    assert refused.value.hint.endswith("aa, bb, unknown")
+    assert backups.check().deleted == ()
+    assert backups.prune(keep_last=1, cluster="aa").deleted == (backup_id(1),)
+    assert backups.prune(keep_last=1, cluster="unknown").deleted == (backup_id(21),)
+    assert backups.prune(backup_id(11)).deleted == (backup_id(11),)
+
+
+def test_giving_up_is_limited_to_the_named_volumes(
+    repository: Repository, backups: Backups, tmp_path: Path
+) -> None:
+    add(repository, record(1))
+    for number, (volume, age_s) in enumerate([("/v", 60), ("/w", 60), ("/gone", 90_000)], 2):
+        values = asdict(record(number, volume=volume, volume_uuid=volume))
+        repository.begin(Plan(**{field.name: values[field.name] for field in fields(Plan)}))
+        os.utime(tmp_path / f"unfinished/{backup_id(number)}/plan", (time.time() - age_s,) * 2)
+    assert backups.prune(volumes=["v"], give_up=1).unfinished == (backup_id(3),)
+
+
+def test_backup_that_is_pruned_during_verify_is_no_fault(
+    repository: Repository, backups: Backups
+) -> None:
+    for number in range(1, 9):
+        add(repository, record(number))
+    found = backups.verify(streams=1, progress=lambda _: backups.prune(keep_last=1))
+    assert (found.ok, found.backups) == (True, (backup_id(8),))
+
+
 def test_damaged_backup_does_not_displace_last_intact_one(
     repository: Repository, backups: Backups, tmp_path: Path
 ) -> None:
@@ -144,9 +183,9 @@ def test_damaged_backup_does_not_displace_last_intact_one(
     (piece,) = files(tmp_path / "pieces" / backup_id(3))
     intact = piece.read_bytes()
     piece.write_bytes(bytes(len(intact)))
-    assert backups.verify().ok
-    assert not backups.verify(deep=True).ok
+    assert "sizes only" in copygate("backup", "verify", tmp_path, "--sizes-only").stdout
     assert not backups.verify().ok
+    assert not backups.verify(deep=False).ok
     assert backups.prune(keep_last=1).deleted == (backup_id(1),)
     piece.write_bytes(intact)
     assert backups.verify().ok

@@ -89,7 +89,8 @@ class Job:
 
     def _write(self, plan: Plan, *, resumed: bool = False) -> Backup:
         session, repository, monitor = self.session, self.repository, self.monitor
-        timeout_s = float(STORE_TIMEOUT)
+        timeout_s, cluster = float(STORE_TIMEOUT), session.status().cluster_uuid
+        repository.claim(plan.id, cluster)
         with (
             self.session.core() as core,
             core.open_volume(plan.snapshot, read_only=True, io_timeout=timeout_s) as opened,
@@ -102,7 +103,7 @@ class Job:
                 monitor.notify(torn_warning(plan.snapshot))
             if (placed := volume_pools.placement_of(session, snapshot)) is not None:
                 placement.write(repository, plan.id, placed, snapshot.block_size)
-            origin = next_origin(repository.backups(), plan, session.status().cluster_uuid)
+            origin = next_origin(repository.backups(), plan, cluster)
             with kept_alive(repository, plan):
                 changed = backup_plan.changes(session, repository, plan, opened, monitor)
             writer = Writer(

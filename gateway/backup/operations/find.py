@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Selects backups by ID, volume, cluster or age."""
 
-lazy from collections.abc import Sequence
+lazy from collections.abc import Iterable, Sequence
 lazy from datetime import datetime
 
 from gateway.errors import InvalidArgumentError, NotFoundError
@@ -9,6 +9,9 @@ from gateway.health.condition import is_late
 from gateway.volumes.names import volume_path
 lazy from gateway.backup.records import Backup
 lazy from gateway.backup.repository import Repository
+
+UNKNOWN = "unknown"
+"""Stands for the cluster of the backups that do not record one."""
 
 
 def find(repository: Repository, name: str) -> Backup:
@@ -29,7 +32,7 @@ def refuse_ambiguous(backups: Sequence[Backup], name: str, advice: str) -> None:
     last = {_source(backup): backup for backup in backups}
     if len(last) > 1:
         choices = (
-            f"{b.id} from {b.host} (cluster {b.origin.cluster[:8] or 'unknown'})"
+            f"{b.id} from {b.host} (cluster {b.origin.cluster[:8] or UNKNOWN})"
             for b in last.values()
         )
         raise InvalidArgumentError(
@@ -44,13 +47,20 @@ def select(backups: Sequence[Backup], volume: str | None, cluster: str | None) -
     `cluster` is a UUID or its beginning.
     """
     if cluster is not None:
-        backups = [b for b in backups if cluster and b.origin.cluster.startswith(cluster)]
-        if len({backup.origin.cluster for backup in backups}) > 1:
-            raise InvalidArgumentError(f"the IDs of several clusters begin with '{cluster}'")
+        uuid = match_cluster((backup.origin.cluster for backup in backups), cluster)
+        backups = [backup for backup in backups if backup.origin.cluster == uuid]
     if volume is None:
         return list(backups)
     names = {backup.volume_uuid: backup.volume for backup in backups}
     return [b for b in backups if volume_path(volume) in (b.volume, names[b.volume_uuid])]
+
+
+def match_cluster(clusters: Iterable[str], given: str) -> str | None:
+    """The one of these UUIDs that begins with `given`."""
+    found = {uuid for uuid in clusters if given and (uuid or UNKNOWN).startswith(given)}
+    if len(found) > 1:
+        raise InvalidArgumentError(f"the IDs of several clusters begin with '{given}'")
+    return min(found, default=None)
 
 
 def overdue(backups: Sequence[Backup], max_age_s: int, now: datetime) -> list[Backup]:

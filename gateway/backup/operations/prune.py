@@ -3,20 +3,31 @@
 
 from collections import defaultdict
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 from functools import partial
 
 from gateway.backup.groups import complete_sets
+from gateway.backup.operations import scope
 from gateway.backup.operations.find import refuse_ambiguous, select
 from gateway.backup.operations.results import Pruned, backup_info
 from gateway.backup.records import Backup
 from gateway.backup.repository import Orphans, Repository
 from gateway.backup.store import Found
-from gateway.errors import InvalidArgumentError, NoSpaceError, NotFoundError, StorageError
+from gateway.errors import (
+    AccessError,
+    InvalidArgumentError,
+    NoSpaceError,
+    NotFoundError,
+    StorageError,
+    UnavailableError,
+)
 from gateway.mds.volumes.schedule import expired
 from gateway.proto.nameserver2_pb2 import SnapshotSchedule
 from gateway.volumes.names import volume_path
+
+_DAY = timedelta(days=1)
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,31 +80,43 @@ def prune(
     *,
     restores: bool,
     dry_run: bool,
-    mixed: Callable[[], set[str]] = set,
+    own: Callable[[], str | None],
+    mixed: Callable[[], set[str]],
 ) -> Pruned:
-    """Deletes the backups `ids` and those that the policy does not keep. `mixed` returns the UUIDs
-    of the volumes whose backups the policy must spare."""
+    """Deletes the backups `ids`, and those of one cluster that the policy does not keep.
+
+    `own` returns the UUID of the caller's cluster, if it has one. `mixed` returns the UUIDs of the
+    volumes whose backups the policy must spare.
+    """
     unknown = sorted(set(ids) - set(repository.ids()))
     if unknown:
         raise NotFoundError(
             f"there is no backup {unknown[0]}", context={"target": repository.target.url}
         )
     backups = repository.backups()
-    selected = _selected(backups, policy)
+    candidates = _may_be_given_up(repository, policy.volumes)  # work that begins later stays
+    work = scope.clusters_of_work(repository, backups)
+    clusters = {backup.origin.cluster for backup in backups} | set(work.values())
+    cluster = None
+    if policy.cluster is not None:
+        cluster = scope.named(clusters, policy.cluster)
+    elif policy.rules or policy.last or policy.volumes:
+        cluster = scope.default(clusters, own())
+    elif work:  # IDs and unreferenced objects are deleted even if no cluster can be chosen
+        with suppress(InvalidArgumentError, NotFoundError, UnavailableError, AccessError):
+            cluster = scope.default(clusters, own())
+    of_cluster = [backup for backup in backups if backup.origin.cluster == cluster]
+    selected = _selected(of_cluster, policy.volumes)
     outside = sorted(set(ids) & {backup.id for backup in backups} - selected)
-    if outside:
+    if outside and (policy.volumes is not None or policy.cluster is not None):
         raise InvalidArgumentError(f"backup {outside[0]} is not of the given volumes or cluster")
     # A backup that is deleted by its ID must not take the place of one that the policy keeps.
-    others = [backup for backup in backups if backup.id not in ids]
+    others = [backup for backup in of_cluster if backup.id not in ids]
     old = selected & _expired(repository, others, policy)
-    uuids = mixed() if old else set()
-    spared = {backup.id for backup in others if backup.id in old and backup.volume_uuid in uuids}
-    for sets in complete_sets(others) if spared else ():  # a group is restored as a whole
-        for members in sets:
-            if any(member.volume_uuid in uuids for member in members):
-                spared.update(old.intersection(member.id for member in members))
+    spared = _spared(others, old, mixed()) if old else set()
     deleted = sorted({*ids, *(old - spared)})
-    sweep = partial(repository.sweep, timedelta(seconds=give_up_s), restores=restores)
+    only = {name for name in candidates if work.get(name, cluster) == cluster}
+    sweep = partial(repository.sweep, timedelta(seconds=give_up_s), restores=restores, only=only)
     found = sweep(look=True, deleting=deleted) if dry_run else _delete(repository, deleted, sweep)
     return Pruned(
         deleted=tuple(deleted),
@@ -103,24 +126,46 @@ def prune(
         needed=tuple(found.needed),
         backups=tuple(backup_info(backup) for backup in backups if backup.id in deleted),
         spared=tuple(sorted(spared)),
+        other_clusters=scope.shown(set(work.values()) if cluster is None else clusters - {cluster}),
     )
 
 
-def _selected(backups: Sequence[Backup], policy: Policy) -> set[str]:
+def _selected(backups: Sequence[Backup], volumes: Sequence[str] | None) -> set[str]:
+    if volumes is None:
+        return {backup.id for backup in backups}
     selected = set()
-    volumes: Sequence[str | None] = (None,) if policy.volumes is None else policy.volumes
     for volume in volumes:
-        found = select(backups, volume, policy.cluster)
-        if not found and (volume is not None or policy.cluster is not None):
-            of = "" if volume is None else f" of {volume_path(volume)}"
-            source = "" if policy.cluster is None else f" from cluster {policy.cluster}"
+        found = select(backups, volume, None)
+        if not found:
             raise NotFoundError(
-                f"there is no backup{of}{source}", hint="see `copygate backup list`"
+                f"there is no backup of {volume_path(volume)} from this cluster",
+                hint="see `copygate backup list`; name another cluster with --cluster",
             )
-        if volume is not None:
-            refuse_ambiguous(found, volume, "use --cluster, or specify backup IDs")
+        refuse_ambiguous(found, volume, "specify backup IDs")
         selected |= {backup.id for backup in found}
     return selected
+
+
+def _spared(backups: Sequence[Backup], old: set[str], uuids: set[str]) -> set[str]:
+    """Those of the `old` backups that these volumes need. A group is restored as a whole."""
+    needed = {backup.id for backup in backups if backup.volume_uuid in uuids}
+    spared = old & needed
+    for sets in complete_sets(backups) if spared else ():
+        for members in sets:
+            if any(member.id in needed for member in members):
+                spared.update(old.intersection(member.id for member in members))
+    return spared
+
+
+def _may_be_given_up(repository: Repository, volumes: Sequence[str] | None) -> set[str]:
+    """Backups of volumes that were not named still go after a day, or those of deleted volumes
+    would stay forever. Their restores stay."""
+    paths, now = {volume_path(volume) for volume in volumes or ()}, datetime.now(UTC)
+    return {
+        name
+        for name, (plan, last) in repository.unfinished().items()
+        if volumes is None or plan.volume in paths or (now - last > _DAY and not plan.is_restore)
+    }
 
 
 def _expired(repository: Repository, backups: Sequence[Backup], policy: Policy) -> set[str]:

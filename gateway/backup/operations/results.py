@@ -110,7 +110,7 @@ class ServedBackup:
 
 @dataclass(frozen=True, slots=True)
 class DamagedObject:
-    """An object that is missing or damaged."""
+    """An object that is missing, damaged or archived."""
 
     object: str
     problem: str
@@ -124,6 +124,8 @@ class Verification:
 
     backups: tuple[str, ...]
     faults: tuple[DamagedObject, ...]
+    sizes_only: bool = False
+    """The data was not read, so `ok` does not show that the backups can be restored."""
 
     @property
     def ok(self) -> bool:
@@ -149,3 +151,5 @@ class Pruned:
     """The backups in `deleted` whose records were readable, oldest first."""
     spared: tuple[str, ...] = ()
     """Expired backups that are kept, because their volume is only partially rewritten."""
+    other_clusters: tuple[str, ...] = ()
+    """The clusters whose backups and interrupted work were left alone."""

@@ -21,6 +21,11 @@ def verify(
         # find() does not see a backup whose record is damaged.
         ids = [name if name in ids else find(repository, name).id]
     faults = read.verify(repository, ids, deep=deep, streams=streams, report=report)
-    return Verification(
-        tuple(ids), tuple(DamagedObject(f.object, f.problem, tuple(f.backups)) for f in faults)
+    if faults and not name:  # a prune may have deleted backups meanwhile
+        # If all are gone, the target itself was lost or unmounted.
+        ids = sorted(set(ids).intersection(repository.ids())) or ids
+    left = set(ids)
+    found = (
+        DamagedObject(f.object, f.problem, tuple(b for b in f.backups if b in left)) for f in faults
     )
+    return Verification(tuple(ids), tuple(one for one in found if one.backups), not deep)
