@@ -64,7 +64,7 @@ class Volume:
     held: tuple[str, ...] = ()
     """Why the volume is held; see gateway.held."""
     rewrite_source: str = ""
-    """With `rewrite`: the snapshot or image that it copies, as it was named at the start."""
+    """With `rewrite`: the snapshot or backup that it copies, as it was named at the start."""
     promoted_from: str = ""
     """The snapshot of a replica from which it was cloned, also after a flatten or a move."""
 

@@ -11,6 +11,8 @@ from gateway.proto import nameserver2_pb2 as ns
 IMPORT, RESTORE, LAZY_RESTORE = "import", "restore", "lazy restore"
 MOVE, REPLICATION, CLONE = "move", "replication", "clone"
 ROLLBACK, RECOVERY = "rollback", "recovery"
+BACKUP_SOURCE = "backup "
+"""With a backup's ID, the parent or the rewrite's source of a volume that is being restored."""
 PART = ".part-"
 """In the name of a snapshot with which a transfer records its progress."""
 REPLICAS = "/replicas"
@@ -87,24 +89,31 @@ def explain_rewrite(path: str, info: ns.FileInfo) -> str:
 
 
 def undo_remedy(path: str, newest: str) -> str:
-    """How to undo an interrupted rollback. No snapshot can be taken of a marked volume, so the
-    state that the rollback saved is the newest. Whether it saved one is not recorded."""
+    """How to undo an interrupted rollback or restore. No snapshot can be taken of a marked volume,
+    so the state that it saved is the newest. Whether it saved one is not recorded."""
     return (
-        "to return to the newest snapshot, in which a rollback saves the previous state by "
-        f"default, run: copygate snapshot rollback {path}@{newest}"
+        "to return to the newest snapshot, in which a rollback or restore saves the previous "
+        f"state by default, run: copygate snapshot rollback {path}@{newest}"
     )
+
+
+def restore_command(path: str, backup: str) -> str:
+    """The command that resumes a restore in place."""
+    return f"copygate backup restore TARGET {backup} {path} --in-place"
 
 
 def rewrite_remedy(
     path: str, info: ns.FileInfo, *, newest: str = "", can_resume: bool = True
 ) -> str:
     """How to resume an interrupted rewrite, or to accept its result. `newest` is the name of the
-    snapshot that may undo a rollback."""
+    snapshot that may undo a rollback or restore."""
     if info.held:
         return held.remedy(path, info.held)
     if (operation := rewrite_of(info)) == ROLLBACK:
         name = info.rewrite.source.rpartition("@")[2] or "SNAPSHOT"
         resume = f"copygate snapshot rollback {path}@{name}"
+    elif operation == RESTORE:
+        resume = restore_command(path, info.rewrite.source.removeprefix(BACKUP_SOURCE))
     elif operation == REPLICATION:
         resume = "copygate replicate, in the source cluster"
     else:

@@ -22,7 +22,7 @@ declare -A packages=(
             groff-base zstd xz-utils bzip2 fdisk"
     [integration]="xfsprogs btrfs-progs nftables etcd-server etcd-client openssl prometheus postgresql
                    python3-swift systemd git rsync nbd-client ceph-common ceph-base ceph-mon ceph-osd chromium curl
-                   sg3-utils ceph-mgr mmdebstrap librbd-dev keepalived python3-dev python3-venv"
+                   sg3-utils ceph-mgr mmdebstrap librbd-dev keepalived python3-dev python3-venv ntfs-3g"
     [fuzz]="clang libclang-rt-dev libcmocka-dev"
     [vm]="qemu-system-x86 qemu-block-extra linux-image-amd64 busybox-static file nbd-client iproute2 kmod
           socat e2fsprogs mmdebstrap ovmf mtools cryptsetup-bin nvme-cli

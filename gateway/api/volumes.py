@@ -108,7 +108,7 @@ class VolumeInfo:
     partial_rollback: bool | None = field(default=None, kw_only=True, metadata=OMIT_IF_NONE)
     """True from the start of a rollback until one completes: the data is a mix of two states."""
     rewrite: str | None = field(default=None, kw_only=True, metadata=OMIT_IF_NONE)
-    """The running or interrupted "rollback", "import" or "replication" that replaces the content.
+    """The running or interrupted "rollback", "restore", "import" or "replication" of the content.
     The volume cannot be used until it completes, or `Volumes.accept` is called. It is "recovery"
     for a held volume."""
     held: tuple[str, ...] | None = field(default=None, kw_only=True, metadata=OMIT_IF_NONE)

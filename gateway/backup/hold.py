@@ -42,7 +42,7 @@ def held(
     """
     plan = Plan(**{field.name: getattr(backup, field.name) for field in fields(Plan)})
     # Without a volume, because the next backup of that volume would wait for this plan.
-    plan = replace(plan, id=_hold_id(backup, holder), volume_uuid="", base=backup.id)
+    plan = replace(plan, id=_hold_id(backup.id, holder), volume_uuid="", base=backup.id)
     plan = replace(plan, host=socket.gethostname(), pid=os.getpid())
     if holder is not None:
         plan = replace(plan, snapshot_uuid=RESTORE)
@@ -71,11 +71,19 @@ def held(
                 detached(lambda: repository.forget(plan.id))
 
 
-def _hold_id(backup: Backup, holder: str | None) -> str:
+def release(repository: Repository, holder: str) -> None:
+    """Ends the holds that the holder's interrupted restores have left, of whichever backup."""
+    with suppress(CopygateError):
+        for name, (plan, _) in repository.unfinished().items():
+            if plan.is_restore and name == _hold_id(plan.base, holder):
+                repository.forget(name)
+
+
+def _hold_id(backup: str, holder: str | None) -> str:
     if holder is None:
         return new_id(datetime.now(UTC))
-    digest = hashlib.sha256(f"{backup.id} {holder}".encode()).hexdigest()
-    return f"{backup.id.partition('-')[0]}-{digest[:6]}"
+    digest = hashlib.sha256(f"{backup} {holder}".encode()).hexdigest()
+    return f"{backup.partition('-')[0]}-{digest[:6]}"
 
 
 @contextmanager

@@ -6,6 +6,8 @@ from collections.abc import Callable, Iterable
 from gateway.backup.layout import Piece, Range, Source, union
 from gateway.errors import NotFoundError, StorageError
 
+DAMAGE_HINT = "restore another backup, or add --skip-damaged to restore the rest"
+
 
 class Salvage:
     """Collects the ranges of the volume that damaged objects held. Threads can share it.
@@ -26,6 +28,23 @@ class Salvage:
     def lost(self) -> list[Range]:
         """The skipped ranges, merged and in order."""
         return union(self._lost)
+
+
+class Strict:
+    """A `Source` whose damaged pieces raise an error with advice."""
+
+    def __init__(self, source: Source) -> None:
+        self._source = source
+
+    def pieces(self, name: str) -> list[Piece]:
+        return self._source.pieces(name)
+
+    def content(self, piece: Piece) -> bytes:
+        try:
+            return self._source.content(piece)
+        except (NotFoundError, StorageError) as error:
+            error.hint = error.hint or DAMAGE_HINT
+            raise
 
 
 class ZeroFilled:

@@ -4,6 +4,7 @@
 import functools
 import sys
 from typing import Any
+lazy from collections.abc import Callable
 
 import click
 
@@ -17,6 +18,7 @@ from gateway.cli.image import (
     skip_damaged_option,
 )
 from gateway.cli.progress import progress_bar
+from gateway.cli.rollback import printed_notes
 from gateway.errors import InvalidArgumentError
 from gateway.images.formats import WRITABLE
 from gateway.units import format_size
@@ -30,6 +32,19 @@ _name = click.argument("name", metavar="BACKUP|VOLUME")
 @on_target
 @_name
 @click.argument("new", metavar="NEW-VOLUME", type=VOLUME)
+@click.option(
+    "--in-place", is_flag=True,
+    help="Replace the content of the existing volume NEW-VOLUME, after saving it as a snapshot.",
+)  # fmt: skip
+@click.option(
+    "--take-over", is_flag=True,
+    help="With --in-place: fence a client that has the volume open, and allow a volume that is "
+    "exported.",
+)  # fmt: skip
+@click.option(
+    "--if-id", type=click.IntRange(1), metavar="ID",
+    help="With --in-place: fail unless the volume has this ID.",
+)  # fmt: skip
 @click.option(
     "--pool",
     help="Pool that stores NEW-VOLUME (default: the pool of the original volume, or another pool "
@@ -55,7 +70,7 @@ _name = click.argument("name", metavar="BACKUP|VOLUME")
 def restore(
     app: App, *, backups: Backups, name: str, new: str, length: int | None, **options: Any
 ) -> int:
-    """Restore a backup to a new volume.
+    """Restore a backup to a new volume, or in place.
 
     A volume name selects the latest backup of that volume. The new volume is named
     NEW-VOLUME.part-NUMBER until the restore is complete. To resume an interrupted restore, run the
@@ -63,11 +78,23 @@ def restore(
 
     With --lazy, the volume gets its final name immediately. Data that is not restored yet is
     readable only while this command runs.
+
+    With --in-place, the volume keeps its name, serial number, export, schedule, limits and size.
+    Whatever the backup lacks reads as zeros. A backup of another volume must be given by its ID. An
+    interrupted restore leaves a mix of both states in the volume, which cannot be used until you
+    run the command again.
     """
     if options["listen"] and not options["lazy"]:
         raise click.UsageError("--listen requires --lazy")
-    run = functools.partial(backups.restore_curvebs, size=length) if length else backups.restore
-    with progress_bar(app) as bar:
+    in_place = {key: options.pop(key) for key in ("in_place", "take_over", "if_id")}
+    if any(in_place.values()) and not in_place["in_place"]:
+        raise click.UsageError("--take-over and --if-id require --in-place")
+    if in_place["in_place"] and (length or options["lazy"] or options["pool"]):
+        raise click.UsageError("--in-place cannot be used with --curvebs, --lazy or --pool")
+    run: Callable[..., Restored] = functools.partial(backups.restore, **in_place)
+    if length:
+        run = functools.partial(backups.restore_curvebs, size=length)
+    with printed_notes(), progress_bar(app) as bar:
         done = run(name, new, progress=bar, notice=_note if app.json else app.note, **options)
     return _report(app, done, f"{done.volume} restored", done.written)
 

@@ -8,7 +8,7 @@ from gateway.health.condition import VolumeCondition, describe_restore
 from gateway.health.status import WaitingRestore
 from gateway.proto import cluster_pb2 as cl
 from gateway.rpc.endpoint import Endpoint
-from gateway.volumes.restore_state import SOURCE
+from gateway.unfinished import BACKUP_SOURCE
 
 _PROBE_S = 0.5
 
@@ -17,7 +17,7 @@ def waiting(report: cl.ClusterStatusResponse) -> tuple[WaitingRestore, ...]:
     """The incomplete restores that no process is working on."""
     idle = {facts.volume for facts in report.conditions.volumes if facts.is_idle}
     return tuple(
-        WaitingRestore(one.volume, one.source.removeprefix(SOURCE))
+        WaitingRestore(one.volume, one.source.removeprefix(BACKUP_SOURCE))
         for one in report.restores
         if one.volume in idle or not _is_running(one, report)
     )

@@ -35,8 +35,16 @@ from gateway.proto import store_pb2 as st
 from gateway.proto.devices_pb2 import RecordDisksResponse
 from gateway.proto.pools_pb2 import PoolReport
 from gateway.rpc.service import Handler, Peer, Reply
-from gateway.unfinished import CLONE, RECOVERY, ROLLBACK, operation_of, rewrite_of, rewrite_remedy
-from gateway.volumes.restore_state import SOURCE
+from gateway.unfinished import (
+    BACKUP_SOURCE,
+    CLONE,
+    RECOVERY,
+    RESTORE,
+    ROLLBACK,
+    operation_of,
+    rewrite_of,
+    rewrite_remedy,
+)
 
 JOBS_LISTED = 10
 """A status lists this many volumes because of their jobs, and counts the others."""
@@ -284,7 +292,7 @@ class _Gatherer:
         return facts
 
     def _remedy(self, volume: str, info: ns.FileInfo) -> str:
-        if rewrite_of(info) != ROLLBACK:
+        if rewrite_of(info) not in (ROLLBACK, RESTORE):
             return rewrite_remedy(volume, info)
         source = info.rewrite.source.rpartition("@")[2]
         numbers = {s.name: s.number for s in tree.taken(self._txn, info) if not s.deleting}
@@ -305,7 +313,7 @@ class _Gatherer:
         """Adds where a clone reads the data that it lacks. Returns the backup, if that is one."""
         for file_id, _ in parents.lineage(self._txn, info):
             if (source := sources.get(self._txn, file_id)) is not None:
-                facts.backup = source.name.removeprefix(SOURCE)
+                facts.backup = source.name.removeprefix(BACKUP_SOURCE)
                 return source
             if file_id not in self._parent_pools:
                 parent = tree.by_id(self._txn, [file_id]).get(file_id)

@@ -64,7 +64,7 @@ def run(
         rate.take(step.length)
         with turns.work(step.offset) if polite else contextlib.nullcontext():
             if compare:
-                write_differences(source, copy, step.offset, step.length)
+                write_differences(copy, source.pread(step.length, step.offset), step.offset)
             else:
                 copy.pwrite(source.pread(step.length, step.offset), step.offset)
         return step

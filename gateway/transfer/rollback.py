@@ -3,7 +3,7 @@
 volume has changed since, and writes what differs."""
 
 import contextlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from uuid import UUID
 
 from gateway.backup.layout import Range, intersection, union
@@ -27,6 +27,7 @@ PIECE = 1 << 20
 """Bytes that are read and compared at a time."""
 PARALLEL = 8
 ZEROS = bytes(BLOCK)
+_COMMAND = "copygate snapshot rollback {} --no-snapshot"
 
 
 def check_rollback(
@@ -67,42 +68,61 @@ def roll_back(
             open_for_writing(session, client, path, take_over=take_over, allow_mixed=True)
         )
         changed = union(scanning.changes(volume, snapshot.number, snapshot.size, monitor))
-        kept, record = None, namespace.get(session, path)
         rewriting.check_reachable(volume, monitor)
-        needed = _data_in(old, changed, monitor)
-        if not keep or record.rewrite:
-            unshared = usage.unshared_ranges(session, volume, path, monitor)
-            needed = list(intersection(needed, scanning.gaps(unshared, volume.info().size)))
-        free = space.free_bytes(session, record.pool, in_place=True)
-        _check_space(free, old, volume, needed, monitor)
+        check_space(
+            session, path, volume, lambda offset, length: old.pread(length, offset),
+            _data_in(old, changed, monitor), monitor, keep=keep,
+            hint="free up space, or delete the volume's later snapshots and use --no-snapshot",
+        )  # fmt: skip
         _check_readable(session, snapshot, old, changed, monitor)
-        if keep and record.rewrite:
-            monitor.notify(f"{path} is a mix of two states, so it is not saved as a snapshot")
-        elif keep:
-            kept = snapshots.create(session, path)
-            monitor.notify(f"current state of {path} saved as {kept.path}")
-        has_begun = False
-        try:
-            with rewriting.marked(
-                session, path, volume, ROLLBACK, monitor, source=snapshot.path, take_over=take_over
-            ):
-                has_begun = True
-                written = _write(old, volume, changed, monitor)
-        except BaseException as error:
-            if has_begun:
-                error.add_note(_advice(path, snapshot, kept))
-            raise
+        with replacing(
+            session, path, volume, ROLLBACK, snapshot.path, monitor,
+            keep=keep, take_over=take_over, resume=_COMMAND.format(snapshot.path),
+        ) as kept:  # fmt: skip
+            written = _write(old, volume, changed, monitor)
     return written, kept
 
 
-def _advice(path: str, snapshot: Snapshot, kept: Snapshot | None) -> str:
-    command = "copygate snapshot rollback {} --no-snapshot"
-    return (
-        f"{path} is partially rolled back, and cannot be used in this state"
-        f"\n  to resume: {command.format(snapshot.path)}"
-        + (f"\n  to undo: {command.format(kept.path)}" if kept else "")
-        + f"\n  to keep the content as it is: copygate volume accept {path}"
-    )
+@contextlib.contextmanager
+def replacing(  # noqa: PLR0917
+    session: Session,
+    path: str,
+    volume: Volume,
+    operation: str,
+    source: str,
+    monitor: Monitor,
+    *,
+    keep: bool,
+    take_over: bool,
+    resume: str,
+) -> Iterator[Snapshot | None]:
+    """As `rewriting.marked`, but with `keep` it first takes a snapshot, and yields that.
+
+    An exception from the block gets a note with the command to `resume`, and the one to undo.
+    """
+    kept = None
+    if keep and namespace.get(session, path).rewrite:
+        monitor.notify(f"{path} is a mix of two states, so it is not saved as a snapshot")
+    elif keep:
+        kept = snapshots.create(session, path)
+        monitor.notify(f"current state of {path} saved as {kept.path}")
+    has_begun = False
+    try:
+        with rewriting.marked(
+            session, path, volume, operation, monitor, source=source, take_over=take_over
+        ):
+            has_begun = True
+            yield kept
+    except BaseException as error:
+        if has_begun:
+            state = "rolled back" if operation == ROLLBACK else "overwritten"
+            error.add_note(
+                f"{path} is partially {state}, and cannot be used in this state"
+                f"\n  to resume: {resume}"
+                + (f"\n  to undo: {_COMMAND.format(kept.path)}" if kept else "")
+                + f"\n  to keep the content as it is: copygate volume accept {path}"
+            )
+        raise
 
 
 def _data_in(old: Volume, changed: list[Range], monitor: Monitor) -> list[Range]:
@@ -110,23 +130,36 @@ def _data_in(old: Volume, changed: list[Range], monitor: Monitor) -> list[Range]
     return list(intersection(changed, data))
 
 
-def _check_space(
-    free: int | None, old: Volume, volume: Volume, ranges: list[Range], monitor: Monitor
+def check_space(  # noqa: PLR0917
+    session: Session,
+    path: str,
+    volume: Volume,
+    read: Callable[[int, int], bytes],
+    ranges: list[Range],
+    monitor: Monitor,
+    *,
+    keep: bool,
+    hint: str,
 ) -> None:
-    """Writes to `ranges` take space. Blocks that are equal or become zeros take none."""
+    """Raises NoSpaceError if the volume's pool cannot take `read(offset, length)` of the `ranges`.
+    Blocks that are equal or become zeros take no space."""
+    record = namespace.get(session, path)
+    if not keep or record.rewrite:
+        unshared = usage.unshared_ranges(session, volume, path, monitor)
+        ranges = list(intersection(ranges, scanning.gaps(unshared, volume.info().size)))
+    free = space.free_bytes(session, record.pool, in_place=True)
     most = sum(length for _, length in ranges)
     if free is None or most <= free:
         return
     needed = 0
     for offset, length in _reported(ranges, monitor, "measure"):
-        needed += sum(
-            len(data) for _, data in _differences(old, volume, offset, length) if any(data)
-        )
+        runs = _differences(volume, read(offset, length), offset)
+        needed += sum(len(data) for _, data in runs if any(data))
         if needed > free:
             raise NoSpaceError(
                 f"not enough free space in the cluster: up to {format_size(most)} needed, "
                 f"{format_size(free)} free in the volume's pool",
-                hint="free up space, or delete the volume's later snapshots and use --no-snapshot",
+                hint=hint,
             )
 
 
@@ -161,9 +194,13 @@ def _alternatives(session: Session, damaged: Snapshot) -> str:
 
 
 def _write(old: Volume, volume: Volume, changed: list[Range], monitor: Monitor) -> int:
+    def write(piece: Range) -> int:
+        offset, length = piece
+        return write_differences(volume, old.pread(length, offset), offset)
+
     pieces, total = _pieces(changed), sum(length for _, length in changed)
     written = done = 0
-    restored = parallel(lambda piece: write_differences(old, volume, *piece), pieces, PARALLEL)
+    restored = parallel(write, pieces, PARALLEL)
     with contextlib.closing(restored):  # stops the threads before the volumes are closed
         for (_, length), count in zip(_pieces(changed), restored, strict=True):
             written += count
@@ -189,10 +226,10 @@ def _reported(ranges: list[Range], monitor: Monitor, step: str) -> Iterator[Rang
         scanning.report(monitor, done, total, step)
 
 
-def write_differences(old: Volume, volume: Volume, offset: int, length: int) -> int:
-    """Writes what differs in a range, as few times as possible; returns the bytes written."""
+def write_differences(volume: Volume, wanted: bytes, offset: int) -> int:
+    """Writes what differs from `wanted`, as few times as possible; returns the bytes written."""
     written = 0
-    for start, data in _differences(old, volume, offset, length):
+    for start, data in _differences(volume, wanted, offset):
         if data.count(0) == len(data):
             volume.write_zeroes(len(data), start)
         else:
@@ -201,11 +238,10 @@ def write_differences(old: Volume, volume: Volume, offset: int, length: int) -> 
     return written
 
 
-def _differences(old: Volume, volume: Volume, offset: int, length: int) -> list[tuple[int, bytes]]:
-    """The offsets and the old data of the runs of blocks that differ."""
-    wanted = old.pread(length, offset)
+def _differences(volume: Volume, wanted: bytes, offset: int) -> list[tuple[int, bytes]]:
+    """The offsets and the wanted data of the runs of blocks that differ."""
     try:
-        present = volume.pread(length, offset)
+        present = volume.pread(len(wanted), offset)
     except StorageError as error:
         if error.context.get("errno") != "EBADMSG":
             raise

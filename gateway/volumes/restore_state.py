@@ -10,12 +10,11 @@ from dataclasses import dataclass
 
 from gateway.base.session import Session
 from gateway.errors import ExistsError
+from gateway.unfinished import BACKUP_SOURCE
 from gateway.volume_rules import Operation
 from gateway.volumes import namespace, permission
 from gateway.volumes.names import volume_path
 
-SOURCE = "backup "
-"""The parent of a volume that is being restored is this text and the ID of the backup."""
 _NAME_MAX = 180
 """Leaves room for the suffix in a name of 200 characters."""
 
@@ -42,7 +41,11 @@ def unfinished(session: Session, new: str) -> Unfinished | None:
             continue
         if volume.link is not None:  # the refusal says what to use instead
             permission.check(session, path, Operation.REPLACE)
-        if not (volume.is_clone and volume.parent.startswith(SOURCE)):
-            raise ExistsError("the volume already exists", context={"volume": path})
-        return Unfinished(path, volume.parent.removeprefix(SOURCE))
+        if not (volume.is_clone and volume.parent.startswith(BACKUP_SOURCE)):
+            raise ExistsError(
+                "the volume already exists",
+                context={"volume": path},
+                hint="choose another name, or replace the volume's content with --in-place",
+            )
+        return Unfinished(path, volume.parent.removeprefix(BACKUP_SOURCE))
     return None

@@ -13,6 +13,7 @@ from gateway.backup.operations.results import BackupInfo, CreatedBackup
 from gateway.errors import AccessError, InvalidArgumentError, NotFoundError
 from gateway.health.condition import Condition, is_late
 from gateway.library.connection import Connection
+from gateway.transfer.restore import begun_backup, check_restore
 from gateway.volume_rules import is_file_system_data
 from gateway.volumes import restore_state
 from gateway.volumes.names import volume_path
@@ -32,11 +33,14 @@ class NewBackup(Body):
 
 
 class Restore(Body):
-    """`backup` is a backup's ID, and `name` that of the new volume."""
+    """`backup` is a backup's ID, and `name` that of the new volume. With `in_place`, the volume
+    exists and gets the backup's content."""
 
     backup: str
     name: str
     pool: str | None = None
+    in_place: bool = False
+    take_over: bool = False
 
 
 @dataclass(frozen=True)
@@ -139,10 +143,17 @@ def create_backup(user: User, body: NewBackup, if_id: SeenId = None) -> Job:
 
 
 @route(router, "POST /restore", 202)
-def restore_backup(user: User, body: Restore) -> Job:
-    """Starts `copygate backup restore` to a new volume. Repeat it to resume after a failure."""
+def restore_backup(user: User, body: Restore, if_id: SeenId = None) -> Job:
+    """Starts `copygate backup restore`. Repeat it to resume after a failure. A cancelled restore in
+    place leaves a mix of both states."""
     target, path = _lent_target(user), volume_path(body.name)
-    if restore_state.unfinished(user.session, path) is None:
+    if body.in_place:
+        volume = check_restore(user.session, path, take_over=body.take_over, if_id=if_id)
+        if_id, resumes = volume.id, begun_backup(volume) == body.backup != ""
+    else:
+        resumes = restore_state.unfinished(user.session, path) is not None
+    options = body.model_dump(exclude={"backup", "name"})
+    if not resumes:
         with user.site.slow_request():
             if target.open(user.cluster).get(body.backup).id != body.backup:
                 raise InvalidArgumentError(f"'{body.backup}' is not the ID of a backup")
@@ -151,6 +162,6 @@ def restore_backup(user: User, body: Restore) -> Job:
         "restore",
         path,
         lambda cluster, **monitor: target.open(cluster).restore(
-            body.backup, path, pool=body.pool, streams=target.job.streams, **monitor
+            body.backup, path, if_id=if_id, streams=target.job.streams, **options, **monitor
         ),
     )

@@ -2,11 +2,11 @@
 """The pages of the backups in the configured target."""
 
 import contextlib
-import functools
 from dataclasses import replace
 
 from fastapi import APIRouter, Request, Response
 
+from gateway.api.volumes import VolumeInfo
 from gateway.backup.operations.results import BackupInfo
 from gateway.errors import AccessError, InvalidArgumentError, NotFoundError
 from gateway.web import api_backups
@@ -49,18 +49,14 @@ def history(request: Request, user: User, selection: Selected) -> Response:
         jobs=jobs,
         pools=pool_names(user),
         cluster_uuid=user.session.status().cluster_uuid,
-        superseded=_superseded(user, page.items),
+        present=_present(user, page.items),
     )
 
 
-def _superseded(user: User, found: list[BackupInfo]) -> set[str]:
-    """The IDs of the backups whose volume's name has passed to another volume."""
-
-    @functools.cache
-    def uuid_at(path: str) -> str | None:
+def _present(user: User, found: list[BackupInfo]) -> dict[str, VolumeInfo]:
+    """The volumes that now have the names in the backups, by path."""
+    present = {}
+    for path in {backup.volume for backup in found}:
         with contextlib.suppress(AccessError, InvalidArgumentError, NotFoundError):
-            return user.cluster.volumes.get(path).uuid
-        return None
-
-    known = (backup for backup in found if backup.volume_uuid)
-    return {one.id for one in known if uuid_at(one.volume) not in (None, one.volume_uuid)}
+            present[path] = user.cluster.volumes.get(path)
+    return present

@@ -14,6 +14,7 @@ from gateway.health import advice, faults
 from gateway.health import filesystems as fs_health
 from gateway.health.filesystems import FileSystemHealth, Finding
 from gateway.health.health import describe_pools
+from gateway.transfer.restore import begun_backup
 from gateway.volumes import namespace, searching
 from gateway.volumes.names import MARK
 from gateway.web import api_cluster, api_exports, api_volumes, charts
@@ -97,6 +98,8 @@ def volume(request: Request, user: User, name: str, selection: Selected) -> Resp
         "volume",
         volume=found,
         resumed=_snapshot_to_resume(user, found, snapshots),
+        resumed_backup=_is_interrupted(found)
+        and begun_backup(namespace.get(user.session, found.path)),
         schedule=cluster.snapshots.get_schedule(found.path),
         backed_up=last_backups(user.site.backups, [found]).get(found.path),
         clients=namespace.clients(user.session, found.path),
@@ -108,12 +111,16 @@ def volume(request: Request, user: User, name: str, selection: Selected) -> Resp
     )
 
 
+def _is_interrupted(volume: VolumeInfo) -> bool:
+    problems = volume.condition.problems if volume.condition else ()
+    return any(one.code == "interrupted" for one in problems)
+
+
 def _snapshot_to_resume(
     user: User, volume: VolumeInfo, snapshots: list[SnapshotInfo]
 ) -> SnapshotInfo | None:
     """That of an interrupted rollback, once no process can continue it."""
-    problems = volume.condition.problems if volume.condition else ()
-    if not (volume.partial_rollback and any(one.code == "interrupted" for one in problems)):
+    if not (volume.partial_rollback and _is_interrupted(volume)):
         return None
     name = namespace.get(user.session, volume.path).rewrite_source.rpartition(MARK)[2]
     return next((one for one in snapshots if one.name == name and not one.deleting), None)

@@ -15,7 +15,7 @@ import pytest
 from support.fs import Shares, needs_fuse
 from support.process import free_port
 from support.stack import Stack
-from support.tools import CLEAN_ENV, COPYGATE, ROOT, run
+from support.tools import CLEAN_ENV, COPYGATE, ROOT, run, which
 from support.waiting import LIMIT_S, wait_until
 
 from gateway.nbd.nbdkit import find_plugin
@@ -219,6 +219,37 @@ def test_commands_of_the_windows_manual(stack: Stack, tmp_path: Path) -> None:
     replaced = {"--allow-remote": f"--allow-remote --run-dir {stack.sockets}/none", "200G": "2G"}
     assert len(execute("windows.md", replaced, tmp_path, stack)) >= 3
     assert "'192.0.2.1'" in (tmp_path / "connect.ps1").read_text()
+
+
+@needs_fuse
+def test_file_is_read_from_an_ntfs_snapshot(stack: Stack, tmp_path: Path) -> None:
+    """The disk has Windows' layout, and its file system was in use when the snapshot was taken."""
+    ntfs, image, folder = tmp_path / "ntfs.raw", tmp_path / "disk.raw", tmp_path / "made"
+    folder.mkdir()
+    run("truncate", "-s", "8M", ntfs)
+    run(which("mkntfs"), "-q", "-F", "-f", "-p", "4096", ntfs)
+    run(which("ntfs-3g"), ntfs, folder)
+    try:
+        (folder / "Reports").mkdir()
+        (folder / "Reports/budget.xlsx").write_bytes(content := os.urandom(300_000))
+        os.sync()
+        image.write_bytes(bytes(2 << 20) + ntfs.read_bytes() + bytes(1 << 20))
+    finally:
+        run("umount", folder)
+    table = "label: gpt\n2048 2048 E3C9E316-0B5C-4DB8-817D-F92DF00215AE\n4096 16384\n"
+    subprocess.run([which("sfdisk"), "-q", image], input=table, text=True, check=True)
+    stack.copygate("import", image, "vol1")
+    stack.copygate("snapshot", "create", "vol1@monday")
+
+    section = (ROOT / "docs/windows.md").read_text().partition("## Getting one file back")[2]
+    script = section.partition("```sh\n")[2].partition("```")[0]
+    script = script.replace(" copygate ", f" {' '.join(find_plugin('c'))} mds={stack.mds_address} ")
+    script = script.replace("&\n", "&\nuntil [ -e disk/ntfs ]; do kill -0 $!; sleep 0.05; done\n")
+    try:
+        run("bash", "-ec", f"cd {tmp_path}\n{script}wait")
+    finally:
+        run("umount", "-l", tmp_path / "files", tmp_path / "disk", status=None)
+    assert (tmp_path / "budget.xlsx").read_bytes() == content
 
 
 @needs_fuse

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 
 from support import scsi
 from support.descriptors import any_readable
+from support.iscsi_login import chap as chap_response
 from support.libiscsi import Answer
 from support.waiting import LIMIT_S
 
@@ -56,7 +57,7 @@ class Task:
 
 
 class RawSession:
-    """Logs in without authentication. Raises OSError. `answers` lists tasks as they complete."""
+    """`chap` is a user and a secret. Raises OSError. `answers` lists tasks as they complete."""
 
     def __init__(
         self,
@@ -68,6 +69,7 @@ class RawSession:
         lun: int = 1,
         parameters: Mapping[str, str] = PARAMETERS,
         timeout_s: float = LIMIT_S,
+        chap: tuple[str, str] | None = None,
     ) -> None:
         host, _, port = portal.rpartition(":")
         self.socket = socket.create_connection((host, int(port)), timeout_s)
@@ -83,7 +85,8 @@ class RawSession:
         self._received = bytearray()
         names = {"InitiatorName": initiator, "TargetName": target, "SessionType": "Normal"}
         try:
-            self._login(isid, _SECURITY, _OPERATIONAL, names | {"AuthMethod": "None"})
+            proof = self._authenticate(isid, names, *chap) if chap else None
+            self._login(isid, _SECURITY, _OPERATIONAL, proof or names | {"AuthMethod": "None"})
             self._login(isid, _OPERATIONAL, _FULL_FEATURE, parameters)
         except OSError:
             self.close()
@@ -106,12 +109,21 @@ class RawSession:
         assert self.wait([self._request(_IMMEDIATE | _LOGOUT, 0, 0, b"")])
         self.close()
 
-    def _login(self, isid: int, stage: int, then: int, keys: Mapping[str, str]) -> None:
+    def _authenticate(
+        self, isid: int, names: dict[str, str], user: str, secret: str
+    ) -> dict[str, str]:
+        """Asks for a challenge, and returns the keys that answer it."""
+        self._login(isid, _SECURITY, None, names | {"AuthMethod": "CHAP"})
+        self._login(isid, _SECURITY, None, {"CHAP_A": "5"})
+        identifier, challenge = int(self.negotiated["CHAP_I"]), self.negotiated["CHAP_C"]
+        return {"CHAP_N": user, "CHAP_R": chap_response(identifier, secret, challenge)}
+
+    def _login(self, isid: int, stage: int, then: int | None, keys: Mapping[str, str]) -> None:
+        """Without `then`, it makes one exchange and stays in the stage."""
+        flags = stage << 2 | (0 if then is None else _FINAL | then)
         text = "".join(f"{key}={value}\0" for key, value in keys.items()).encode()
         while True:
-            head = struct.pack(
-                ">BB6xHI", _IMMEDIATE | _LOGIN, _FINAL | stage << 2 | then, 0x4000, isid
-            )
+            head = struct.pack(">BB6xHI", _IMMEDIATE | _LOGIN, flags, 0x4000, isid)
             self._send(head + struct.pack(">10xII", self._command_sn, self._status_sn), text)
             while (pdu := self._next_pdu()) is None:
                 if not self._receive():
@@ -122,7 +134,7 @@ class RawSession:
                 raise LoginRefusedError(int.from_bytes(header[36:38], "big"))
             pairs = (pair.partition("=") for pair in data.decode().split("\0") if pair)
             self.negotiated |= {key: value for key, _, value in pairs}
-            if header[1] & _FINAL:
+            if header[1] & _FINAL or then is None:
                 return
             text = b""
 

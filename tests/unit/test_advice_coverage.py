@@ -93,6 +93,9 @@ TESTS = {
     "status._show_summary: mds recover": RECOVERED,
     "unfinished.explain: volume delete {}": IMPORTS,
     "unfinished.undo_remedy: snapshot rollback {}@{}": INHERITED,
+    "unfinished.restore_command: backup restore TARGET {} {} --in-place": (
+        "restore_in_place interrupted_restore"
+    ),
     "unfinished.rewrite_remedy: snapshot rollback {}@{}": "conditions rollback_is_a_fault",
     "unfinished.rewrite_remedy: import IMAGE {} --overwrite": IMPORTS,
     "unfinished.rewrite_remedy: volume accept {}": IMPORTS,

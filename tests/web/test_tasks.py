@@ -124,6 +124,48 @@ def test_reader_sees_the_fault_but_no_task(phone, web, secured, cluster, role):
     expect(page.locator("tr", has_text=name)).to_contain_text("interrupted rewrite")
 
 
+def test_exported_volume_is_restored_in_place(phone, web, api, secured, cluster):
+    def back_up():
+        job = api("POST /backups", 202, volume=name, initialize=True)
+        wait_until(lambda: api(f"GET /jobs/{job['id']}")["state"] == "done")
+
+    def stop(_):
+        raise OperationCancelledError("stopped")
+
+    page, name = phone, "replaced"
+    _write(cluster, cluster.volumes.create(name, SIZE).path, b"a")
+    back_up()
+    _write(cluster, name, b"b")
+    cluster.exports.create(name)
+    log_in(page, web.link())
+    page.set_viewport_size({"width": 360, "height": 400})  # with its keyboard
+    page.goto(f"{web.url}/backups/history?search={name}")
+    with dialog(page, "in-place") as box:
+        box.locator("[data-confirm]").fill(name)
+        box.locator("[data-confirm]").press("Enter")
+        expect(box.get_by_role("alert")).to_contain_text("exported")
+        expect(box.get_by_role("alert")).to_be_in_viewport(ratio=0.95)
+        assert _has(cluster, name, b"b")
+        box.get_by_label("Take the volume over").check()
+        expect(box.locator("pre")).to_contain_text(f"{name} --in-place --take-over")
+        review(page, "in-place")
+    expect(page.locator("#jobs li").first).to_contain_text("done")
+    assert _has(cluster, name, b"a")
+    assert _has(cluster, cluster.snapshots.list(name)[-1].path, b"b")
+
+    cluster.exports.delete(name)
+    _write(cluster, name, b"c")
+    page.goto(f"{web.url}/backups")  # which does not measure the volume
+    with pytest.raises(OperationCancelledError):
+        cluster.backups(secured.folder / "backups").restore(
+            name, name, in_place=True, progress=stop
+        )
+    page.goto(f"{web.url}/volumes/{name}")
+    type_into(page, "resume-restore", "")
+    expect(page.locator("#jobs li", has_text="Resuming")).to_contain_text("done")
+    assert _has(cluster, name, b"a")
+
+
 def test_commands_of_the_tasks_work(page, web, secured, cluster):
     def run_command(path, name, *texts):
         page.goto(web.url + path)

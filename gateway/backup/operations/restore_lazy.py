@@ -26,13 +26,12 @@ from gateway.records import Volume as VolumeRecord
 from gateway.rpc.endpoint import UNIX_PORT, Endpoint, parse_endpoint
 from gateway.rpc.resolve import published
 from gateway.security.identity import ANY, Identity, find
-from gateway.unfinished import RESTORE
+from gateway.unfinished import BACKUP_SOURCE, RESTORE
 from gateway.volumes import namespace
 from gateway.volumes.names import volume_path
-from gateway.volumes.restore_state import SOURCE
 lazy from gateway.backup.layout import Piece, Source
 lazy from gateway.backup.records import Backup
-lazy from gateway.backup.salvage import Salvage
+lazy from gateway.backup.salvage import DAMAGE_HINT, Salvage
 lazy from gateway.base.progress import Monitor
 lazy from gateway.base.session import Session
 lazy from gateway.core import Volume
@@ -101,7 +100,7 @@ def copy_missing(
         ) as bound,
     ):
         port = UNIX_PORT if bound.is_unix else bound.port
-        parent, operation = SOURCE + backup.id, "" if final == path else RESTORE
+        parent, operation = BACKUP_SOURCE + backup.id, "" if final == path else RESTORE
         volume = session.run(
             lambda mds: mds.restore_volume(
                 path, backup.size, parent, bound.ip, port,
@@ -222,7 +221,7 @@ def _fill(  # noqa: PLR0917
             data = memoryview(content.piece(piece) if missing else b"")
         except (NotFoundError, StorageError) as error:
             if salvage is None:
-                error.hint = "restore another backup, or add --skip-damaged to restore the rest"
+                error.hint = DAMAGE_HINT
                 raise
             # The ranges stay missing, so a resumed restore reports them too.
             salvage.skip((offset, length) for offset, length, _ in missing)

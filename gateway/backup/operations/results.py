@@ -85,6 +85,8 @@ class Restored:
     resumed: bool = False
     lost: tuple[LostRange, ...] = ()
     """Empty unless `skip_damaged` was given."""
+    kept: str | None = None
+    """In place: the snapshot of the former content, unless an interrupted run has taken it."""
 
 
 @dataclass(frozen=True, slots=True)

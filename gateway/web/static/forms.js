@@ -119,7 +119,8 @@ async function submit(form) {
     const isPartial = form.querySelector("[data-request]").disabled;
     alert.textContent = (isPartial ? `${done} The next step failed:\n` : "") + error.message;
     form.ariaBusy = null;
-    return update(form);
+    update(form);
+    return alert.scrollIntoView({ block: "nearest" });
   }
   sessionStorage.setItem("result", JSON.stringify({ done, secret }));
   if (form.dataset.next) location.assign(base + fill(form.dataset.next, values, inUrl));

@@ -53,6 +53,7 @@ COMMANDS = (
     "backup check backups",
     "backup verify backups --deep",
     "backup restore backups imported restored",
+    "backup restore backups imported imported --in-place",
     "backup export backups imported from-backup.raw",
     "backup prune backups --keep 7d",
     "backup run --target backups --volume imported --keep 7d --metrics-file backups.prom",

@@ -65,7 +65,15 @@ class Session:
     """run() keeps the session logged in until it is cancelled."""
 
     def __init__(
-        self, portal: str, target: str, initiator: str, number: int, timers: Timers, *, lun: int = 1
+        self,
+        portal: str,
+        target: str,
+        initiator: str,
+        number: int,
+        timers: Timers,
+        *,
+        lun: int = 1,
+        chap: tuple[str, str] | None = None,
     ) -> None:
         self.portal = portal
         self.name = f"{initiator.rpartition(':')[2]} to {portal}"
@@ -73,11 +81,13 @@ class Session:
         self.logins = 0
         self.removals = 0
         self.timeouts = 0
+        self.logs_out = False  # when run() ends, as with Disconnect-IscsiTarget; else it crashes
         self._target = target
         self._initiator = initiator
         self._isid = _ISID + number
         self._timers = timers
         self._lun = lun
+        self._chap = chap
         self._connection: RawSession | None = None
         self._resets = 0
         self._reset_lock = asyncio.Lock()
@@ -134,6 +144,7 @@ class Session:
                     lun=self._lun,
                     parameters=LOGIN_PARAMETERS,
                     timeout_s=self._timers.login_s,
+                    chap=self._chap,
                 )
             await asyncio.sleep(self._timers.reconnect_s)
 
@@ -160,6 +171,8 @@ class Session:
         finally:
             loop.remove_reader(connection.socket)
             connection.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _CLOSE_WITH_RST)
+            if self.logs_out and connection.connected:
+                connection.logout()
             connection.close()
             self._connection = None
             self._notify()
