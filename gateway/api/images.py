@@ -86,6 +86,7 @@ class Images:
         take_over: bool = False,
         if_id: int | None = None,
         allow_backing_file: bool = False,
+        as_is: bool = False,
         threads: int = 8,
         progress: ProgressCallback | None = None,
         notice: NoticeCallback | None = None,
@@ -105,6 +106,8 @@ class Images:
         that you trust.
 
         Raises InvalidArgumentError if the image is damaged, incomplete or of an unsupported format.
+        So does a file whose neighbours hold later writes or further parts of its disk, unless
+        `as_is` is given.
         """
         monitor = Monitor(progress, cancel, notice)
         wanted = formats.parse(format, formats.READABLE) if format else None
@@ -116,7 +119,10 @@ class Images:
             check_source(file)
             existing = job.check_volume(overwrite=overwrite, if_id=if_id)
             began = time.monotonic()
-            with open_source(file, wanted, monitor, allow_backing=allow_backing_file) as source:
+            with open_source(
+                file, wanted, monitor, allow_backing=allow_backing_file, as_is=as_is
+            ) as source:
+                job = replace(job, stated_block_size=source.block_size)
                 size, data_bytes = job.run(source.content, existing)
         return ImageCopy(
             job.path, name, source.format, size, data_bytes, _since(began),
@@ -176,6 +182,7 @@ class _Import:
     take_over: bool
     monitor: Monitor
     pool: str | None
+    stated_block_size: int | None = None
 
     def check_volume(self, *, overwrite: bool, if_id: int | None) -> Volume | None:
         """Returns the volume if it exists and may be overwritten."""
@@ -215,8 +222,13 @@ class _Import:
                 self._check_space(content, None)
                 with self._part(content.size, None) as (part, _), _open(client, part) as volume:
                     volume_io.write_disk(content, volume, self.threads, self.monitor)
+                    block_size.record_stated(self.session, part, volume, self.stated_block_size)
             else:
                 self._check_fits(content.size, existing)
+                if self.stated_block_size:
+                    block_size.check_stated(
+                        self.session, self.path, content, self.stated_block_size
+                    )
                 awaited = self._check_space(content, existing)
                 if content.compressed:
                     for _ in volume_io.read_chunks(content, self.threads, self.monitor, "verify"):
@@ -321,7 +333,9 @@ class _Import:
                         f"content as it is with `copygate volume accept {self.path}`"
                     )
                     raise
-                block_size.follow_content(session, self.path, volume, self.monitor)
+                block_size.follow_content(
+                    session, self.path, volume, self.monitor, self.stated_block_size
+                )
 
     def _check_same(self, volume_id: int, existing: Volume) -> None:
         if volume_id != existing.id:

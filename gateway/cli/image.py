@@ -38,7 +38,11 @@ def format_option(disks: tuple[str, ...], default: str) -> Callable[[Any], Any]:
 @format_option(formats.READABLE, "detected from the content")
 @click.option(
     "--allow-backing-file", is_flag=True,
-    help="Read the other files that the image names: backing files, data files and VMDK extents.",
+    help="Read the other files that the image names: parents, data files and VMDK extents.",
+)  # fmt: skip
+@click.option(
+    "--as-is", is_flag=True,
+    help="Import IMAGE although files next to it hold later writes or look like further parts.",
 )  # fmt: skip
 @click.option("--pool", help='Pool that stores a new volume (default: the pool "default").')
 @click.option(
@@ -57,7 +61,8 @@ def import_image(
     """Import a disk image into a volume.
 
     IMAGE is a file, block device or pipe, or - for standard input. It can be compressed (gzip, xz,
-    zstd, bzip2) or be the only disk in an OVA, tar or zip archive.
+    zstd, bzip2) or be the only disk in an OVA, tar or zip archive. A file that is only an older
+    state or a part of its disk is refused, and the message names the file to import.
 
     VOLUME is created if it does not exist. Holes are preserved. If the volume is larger than IMAGE,
     the rest of the volume reads as zeros.

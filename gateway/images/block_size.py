@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Takes a volume's logical block size from its content, where no record has followed the data."""
 
+import contextlib
+
 from gateway.errors import BusyError, CopygateError, OperationCancelledError, UnsupportedError
 from gateway.images import sectors
 from gateway.proto.cluster_pb2 import SetBlockSizeRequest
@@ -9,6 +11,7 @@ from gateway.volumes import namespace, permission
 lazy from gateway.base.progress import Monitor
 lazy from gateway.base.session import Session
 lazy from gateway.core import Volume
+lazy from gateway.images.disk import Disk
 lazy from gateway.records import Volume as VolumeRecord
 
 TIMEOUT_S = 10.0
@@ -64,10 +67,39 @@ def _used_size(session: Session, path: str, record: VolumeRecord) -> int | None:
         raise
 
 
-def follow_content(session: Session, path: str, volume: Volume, monitor: Monitor) -> None:
-    """Corrects the recorded size of a volume whose content has been replaced."""
+def check_stated(session: Session, path: str, disk: Disk, stated: int) -> None:
+    """Refuses to overwrite a volume that cannot take the block size of an image that states one."""
+    size = sectors.detect(disk.read, disk.size) or stated
+    if (recorded := namespace.get(session, path).block_size) not in (0, size):
+        try:
+            permission.check(session, path, Operation.SET_BLOCK_SIZE)
+        except BusyError as error:
+            raise BusyError(
+                f"the image has blocks of {size} bytes, but {path} is exported with {recorded}",
+                hint=f"run `copygate iscsi unexport {path}` first, or import into a new volume",
+            ) from error
+
+
+def record_stated(session: Session, path: str, volume: Volume, stated: int | None) -> None:
+    """Gives a new volume the size that its image states. The default needs no record."""
+    if stated not in (None, sectors.SIZES[0]):
+        size = sectors.detect(volume.pread, volume.info().size) or stated
+        with contextlib.suppress(UnsupportedError):  # CurveBS has no block sizes
+            session.call(SetBlockSizeRequest(fileName=path, block_size=size))
+
+
+def follow_content(
+    session: Session, path: str, volume: Volume, monitor: Monitor, stated: int | None
+) -> None:
+    """Corrects the recorded size of a volume whose content has been replaced.
+
+    The content counts more than the size that its image has `stated`.
+    """
     recorded = namespace.get(session, path).block_size
-    found = sectors.detect(volume.pread, volume.info().size) if recorded else None
+    if not recorded:
+        record_stated(session, path, volume, stated)
+        return
+    found = sectors.detect(volume.pread, volume.info().size) or stated
     if found in (None, recorded):
         return
     try:

@@ -6,6 +6,7 @@ member for the end of the file.
 """
 
 import bz2
+import contextlib
 import lzma
 import os
 import zlib
@@ -15,8 +16,8 @@ from typing import Protocol
 
 from gateway.images import formats
 from gateway.images.disk import CHUNK
-from gateway.images.errors import damaged
-from gateway.images.streams import Stream
+from gateway.images.errors import ImageError, damaged
+from gateway.images.streams import File, Head, Stream, head_bytes
 
 _INPUT_BYTES = 64 << 10
 _GZIP_WINDOW = 16 + zlib.MAX_WBITS
@@ -67,6 +68,21 @@ def decompress(kind: str, source: Stream) -> Iterator[bytes]:
                 hint=f"if that is intended, run `{kind} -dc IMAGE | copygate import - VOLUME`; "
                 "for a raw disk, add --format raw",
             )
+
+
+def unpacked(file: File) -> File:
+    """The file itself, or the start of its contents if it is compressed."""
+    kind = formats.by_head(file.peek(16))
+    if kind not in formats.COMPRESSIONS.values():
+        return file
+    source = Stream(file.peek(_INPUT_BYTES, at) for at in range(0, file.size, _INPUT_BYTES))
+    data = b""
+    with contextlib.suppress(ImageError):  # it may be only the first part
+        for piece in decompress(kind, source):
+            data += piece
+            if len(data) >= head_bytes(data):
+                break
+    return Head(data, file.path)
 
 
 def _is_openwrt_metadata(source: Stream) -> bool:

@@ -4,18 +4,17 @@
 import re
 import struct
 import tarfile
-import zlib
 from dataclasses import dataclass
 from pathlib import PurePath
 
 from gateway.errors import InvalidArgumentError
-from gateway.images.errors import FORCE_RAW, damaged
+from gateway.images.errors import damaged
 
 SECTOR = 512
 SIZE_MIN = 4096
 """Of a volume."""
-HEAD_BYTES = 64 << 10
-"""Enough of an image's start for every signature and for a partition table."""
+HEAD_BYTES = 68 << 10
+"""Enough of an image's start for every signature, a partition table and a superblock."""
 
 RAW = "raw"
 FIXED_VHD = "vhd-fixed"
@@ -26,7 +25,7 @@ COMPRESSIONS = {"gz": "gzip", "xz": "xz", "zst": "zstd", "bz2": "bzip2"}
 ARCHIVES = ("tar", "zip")
 
 _ALIASES = {"vpc": "vhd", "hds": "parallels", "zstd": "zst", "gzip": "gz", "bzip2": "bz2"}
-_RAW_SUFFIXES = ("img", "dd", "bin", "wic")
+_OTHER_SUFFIXES = ("img", "dd", "bin", "wic", "avhd", "avhdx")
 _FOREIGN_SUFFIXES = (
     *("ova", "ovf", "xva", "vma", "box", "wim", "avhd", "avhdx", "vhds", "e01"),
     *("asif", "sparseimage", "sparsebundle", "aff", "ex01", "esd", "ffu", "tib", "tibx", "gho"),
@@ -81,6 +80,7 @@ _SIGNATURES = {
     "a Ghost image": rb"\xfe\xef[\x01\x09][\0-\x0a]",
     "a Windows FFU image": rb"\x20\0\0\0SignedImage ",
     "a User-mode Linux COW image": rb"OOOM\0\0\0",
+    "a cloop image of another version than 2": rb"#!/bin/sh\n#[A-Za-z]\d\.\d( Format)?\n",
     "a CHD image": rb"MComprHD",
     "a compressed ISO image": rb"[CZ]ISO[\0\x18]\0|IsZ!|DAA\0{13}",
     "a Ceph RBD export stream": rb"rbd (image|diff) v\d\n",
@@ -146,7 +146,7 @@ def named_format(name: str) -> str | None:
 
 def has_disk_suffix(name: str) -> bool:
     """Whether a file is named like a disk image, compressed or not."""
-    return suffix_of(split_compression(name)[0]) in (*READABLE, *_RAW_SUFFIXES)
+    return suffix_of(split_compression(name)[0]) in (*READABLE, *_OTHER_SUFFIXES)
 
 
 def by_head(head: bytes) -> str:
@@ -176,44 +176,14 @@ def by_tail(tail: bytes, size: int) -> str | None:
             if checksum != ~(sum(tail) - sum(tail[64:68])) & 0xFFFFFFFF:
                 raise damaged("the VHD footer has a wrong checksum")
             return FIXED_VHD
+    if tail.startswith(b"conectix", 1) and int.from_bytes(tail[49:57]) == size - 511:
+        return "a VHD with the short footer of Virtual PC before 2004"
     if tail.startswith(b"koly\0\0\0\x04\0\0\x02\0"):
         # The resource fork or the property list comes last, apart from a code signature.
         end = max(sum(struct.unpack_from(">QQ", tail, at)) for at in (40, 216))
+        [segments] = struct.unpack_from(">I", tail, 60)
         if end and 0 <= size - SECTOR - end < 1 << 20:
-            return "dmg"
+            return "dmg" if segments <= 1 else "one part of a split DMG image"
     if tail.endswith(b"cdsaencr"):
         return "an encrypted DMG image"
     return None
-
-
-def check_partitions(head: bytes, size: int) -> None:
-    """Refuses a raw disk that ends inside a partition: raw has no other sign of truncation."""
-    end = _gpt_end(head) or _mbr_end(head)
-    if end > size:
-        raise damaged(
-            f"it has {size} bytes, but its partitions end at byte {end}",
-            hint=f"download or copy the image again; {FORCE_RAW} to import it as it is",
-        )
-
-
-def _gpt_end(head: bytes) -> int:
-    for sector in (SECTOR, 4096):
-        if not head.startswith(b"EFI PART", sector) or len(head) < sector + 92:
-            continue
-        start, count, length, checksum = struct.unpack_from("<QIII", head, sector + 72)
-        table = head[start * sector :][: count * length]
-        if length >= 128 and len(table) == count * length and zlib.crc32(table) == checksum:
-            entries = (struct.unpack_from("<16s24xQ", table, n * length) for n in range(count))
-            return max(((last + 1) * sector for kind, last in entries if any(kind)), default=0)
-    return 0
-
-
-def _mbr_end(head: bytes) -> int:
-    if head[510:512] != b"\x55\xaa":
-        return 0
-    entries = list(struct.iter_unpack("<B3xB3xII", head[446:510]))
-    if any(status not in (0, 0x80) for status, *_ in entries):
-        return 0  # the boot sector of a file system
-    # The protective entry of a GPT (0xEE) can be larger than the disk.
-    ends = (first + count for _, kind, first, count in entries if first and kind not in (0, 0xEE))
-    return max(ends, default=0) * SECTOR

@@ -1,15 +1,18 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Checks of qcow and qcow2 files (docs/interop/qcow2.txt in QEMU)."""
+"""Checks of qcow, qcow2 and QED files (docs/interop/qcow2.txt in QEMU)."""
 
+import os
 import zlib
 from collections.abc import Iterator
 from compression.zstd import ZstdDecompressor, ZstdError
 
 from gateway.images.errors import damaged
 from gateway.images.formats import SECTOR
+from gateway.images.links import Links
 from gateway.images.streams import File
 
 _EXTERNAL_DATA = 1 << 2
+_RAW_DATA = 1 << 1
 _ZSTD = 1 << 3
 _DATA_FILE_EXTENSION = 0x44415441
 _OFFSET_MASK = 0x00FF_FFFF_FFFF_FE00
@@ -25,22 +28,31 @@ def _incompatible_features(file: File) -> int:
 
 
 def _name(file: File, length: int, offset: int) -> str:
-    return repr(file.peek(min(length, 1024), offset).decode(errors="replace"))
+    return os.fsdecode(file.peek(min(length, 1024), offset))
 
 
-def reference(file: File) -> str | None:
-    """The name of the backing file or the external data file."""
+def links(file: File) -> Links:
+    """The names of the backing file and of the external data file."""
     offset, length = file.unpack(">QI", 8)
-    if offset and length:
-        return _name(file, length, offset)
+    parents = (_name(file, length, offset),) if offset and length else ()
     if not _incompatible_features(file) & _EXTERNAL_DATA:
-        return None
-    [offset] = file.unpack(">I", 100)
+        return Links(has_parent=bool(parents), parent_names=parents)
+    autoclear, offset = file.unpack(">Q4xI", 88)
     while True:
         kind, length = file.unpack(">II", offset)
         if kind in (0, _DATA_FILE_EXTENSION):
-            return _name(file, length, offset + 8)
+            return Links(
+                has_parent=bool(parents), parent_names=parents,
+                parts=(_name(file, length, offset + 8),), is_wrapper=bool(autoclear & _RAW_DATA),
+            )  # fmt: skip
         offset += 8 + length + -length % 8
+
+
+def qed_links(file: File) -> Links:
+    """The name of the backing file of a QED image."""
+    features, offset, length = file.unpack("<Q32xII", 16)
+    parents = (_name(file, length, offset),) if features & 1 else ()
+    return Links(has_parent=bool(parents), parent_names=parents)
 
 
 def check(file: File) -> None:

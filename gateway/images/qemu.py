@@ -29,6 +29,7 @@ LONG_GAP = 2 << 40
 _DRIVERS = {"vhd": "vpc", FIXED_VHD: "vpc"}
 # Without force_size, QEMU rounds the size of a VHD to a disk geometry.
 _CREATE_OPTIONS = {"vhd": "force_size=on", FIXED_VHD: "force_size=on,subformat=fixed"}
+_DMG_METHODS = {"80000004": "ADC", "80000008": "LZMA"}
 _CHECK_PASSED = (0, 3, 63)  # consistent; only leaked space; the format has no check
 _FILE_ERRORS = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EACCES, errno.EROFS)
 LIBNBD_FUNCTIONS = """
@@ -58,7 +59,19 @@ def tool(name: str, package: str) -> str:
 def run_json(command: Sequence[str], what: str) -> Any:
     """Runs a tool that answers in JSON; a failure carries its message."""
     result = _run(command)
+    if lacking := re.search(r"dmg-(\w+) module is missing|of unknown type (\w+)", result.stderr):
+        method = lacking[1] or _DMG_METHODS.get(lacking[2], f"method {lacking[2]}")
+        raise ImageError(
+            f"the DMG image is compressed with {method}, which this QEMU cannot read",
+            hint="convert it with `hdiutil convert -format UDZO` first",
+        )
     if result.returncode != 0:
+        if missing := re.search(r".*Could not open '(.*)': No such file", result.stderr):
+            raise ImageError(
+                f"the backing or data file {missing[1]!r} is missing",
+                hint="record the new path of a backing file with `qemu-img rebase -u`; the name "
+                "of a data file is relative to the current directory",
+            )
         if "log that needs to be replayed" in result.stderr:
             raise ImageError(
                 "the VHDX image has a log that must be replayed: it was copied while it was in "

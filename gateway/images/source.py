@@ -12,7 +12,7 @@ from typing import IO
 from gateway import filestat
 from gateway.base.progress import Monitor
 from gateway.errors import NotFoundError
-from gateway.images import archives, compression, containers, formats, qemu
+from gateway.images import archives, compression, containers, formats, neighbours, qemu, raw, vhdx
 from gateway.images.disk import Disk
 from gateway.images.errors import FORCE_RAW, ImageError, damaged
 from gateway.images.formats import FIXED_VHD, HEAD_BYTES, RAW, SECTOR, SIZE_MIN, Format
@@ -33,6 +33,8 @@ class Source:
     compression: str | None = None
     member: str | None = None
     """The disk's name in an archive."""
+    block_size: int | None = None
+    """The logical sector size, if the format states one."""
 
 
 def check_source(image: Path | IO[bytes]) -> None:
@@ -50,11 +52,19 @@ def check_source(image: Path | IO[bytes]) -> None:
 
 @contextlib.contextmanager
 def open_source(
-    image: Path | IO[bytes], wanted: Format | None, monitor: Monitor, *, allow_backing: bool
+    image: Path | IO[bytes],
+    wanted: Format | None,
+    monitor: Monitor,
+    *,
+    allow_backing: bool,
+    as_is: bool = False,
 ) -> Iterator[Source]:
-    """Detects the format unless it is `wanted`. Raises ImageError for an unusable image."""
+    """Detects the format unless it is `wanted`. Raises ImageError for an unusable image.
+
+    Without `as_is`, that includes a file whose neighbours hold later writes or further parts.
+    """
     with contextlib.ExitStack() as stack:
-        yield _Opener(stack, wanted, monitor, allow_backing).open(image)
+        yield _Opener(stack, wanted, monitor, allow_backing).open(image, as_is=as_is)
 
 
 class _Opener:
@@ -75,8 +85,10 @@ class _Opener:
         """The file name of the current layer."""
         self._original: File | None = None
 
-    def open(self, image: Path | IO[bytes]) -> Source:
+    def open(self, image: Path | IO[bytes], *, as_is: bool) -> Source:
         layer = self._open_input(image)
+        if isinstance(layer, File) and not as_is and _has_directory(layer):
+            neighbours.check(layer.path)
         if self._wanted_compression:
             if formats.by_head(layer.peek(HEAD_BYTES)) != self._wanted_compression:
                 raise ImageError(f"the image is not compressed with {self._wanted_compression}")
@@ -182,6 +194,8 @@ class _Opener:
         self._check_references(file, kind)
         disk = self._stack.enter_context(containers.open_disk(file, kind))
         self._accept(kind, disk.size, b"")
+        if kind == "vhdx":
+            self._source.block_size = vhdx.sector_size(file)
         return disk
 
     def _check_references(self, file: File, kind: str) -> None:
@@ -225,9 +239,10 @@ class _Opener:
         if size < SIZE_MIN:
             raise ImageError(f"the image is too small: {size} bytes, the minimum is {SIZE_MIN}")
         if kind == RAW and not self._wanted:
-            formats.check_partitions(head, size)
+            raw.check_size(head, size)
             named = formats.named_format(self._name)
-            if named in _TRAILER_FORMATS:
+            is_writable_dmg = named == "dmg" and raw.needed_bytes(head)  # which has no trailer
+            if named in _TRAILER_FORMATS and not is_writable_dmg:
                 raise damaged(
                     f"it is named .{named}, but has no {named.upper()} trailer",
                     hint=f"download or copy the image again; {FORCE_RAW}",
@@ -235,6 +250,11 @@ class _Opener:
             if named not in (None, RAW) and not self._name.lower().endswith("-flat.vmdk"):
                 self._monitor.notify(f"{self._name} has no {named} header, so it is read as raw")
         self._source.format = kind.replace(FIXED_VHD, "vhd")
+
+
+def _has_directory(file: File) -> bool:
+    status = os.fstat(file.descriptor)
+    return stat.S_ISREG(status.st_mode) and not file.path.is_relative_to("/proc")
 
 
 def _unreadable(kind: str) -> ImageError:

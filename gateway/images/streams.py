@@ -71,6 +71,8 @@ class Stream:
 class File:
     """An open regular file or block device."""
 
+    is_whole = True
+
     def __init__(self, descriptor: int, path: Path | None = None) -> None:
         self.descriptor = descriptor
         self.size = os.lseek(descriptor, 0, os.SEEK_END)
@@ -117,6 +119,26 @@ class File:
             monitor.report(step, offset, self.size)
             yield self.read(min(CHUNK, self.size - offset), offset)
         monitor.report(step, self.size, self.size)
+
+
+class Head(File):
+    """The start of a stream, for the code that reads headers."""
+
+    is_whole = False
+
+    def __init__(self, data: bytes, path: Path) -> None:
+        self._data = data
+        self.size = len(data)
+        self.path = path
+
+    def peek(self, length: int, offset: int = 0) -> bytes:
+        """Returns up to `length` bytes."""
+        return self._data[offset : offset + length] if offset >= 0 else b""
+
+
+def head_bytes(start: bytes) -> int:
+    """How much of a file that begins with `start` holds its headers."""
+    return 8 * CHUNK if start.startswith(b"vhdxfile") else CHUNK
 
 
 def _path_of(descriptor: int) -> Path:

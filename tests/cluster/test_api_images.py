@@ -16,7 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from support import mounts
+from support import image_snapshots, mounts
 from support.images import MIB, convert, make_disk, pipe_through, write
 from support.stack import Stack
 from support.tools import COPYGATE, run, same
@@ -32,6 +32,7 @@ from gateway.errors import (
     NoSpaceError,
     OperationCancelledError,
 )
+from gateway.volumes import namespace
 
 DISK = make_disk(6 * MIB + 512)
 OLD = b"\xee" * (8 * MIB)
@@ -124,6 +125,20 @@ def test_format_makes_a_round_trip(site, name, tmp_path, file, wanted, driver, p
     assert (imported.size, imported.created, imported.compression) == (len(DISK), True, program)
     assert imported.format == exported.format.removesuffix("-fixed")
     assert site.images.export_image(name, os.devnull).data_bytes < 300_000
+
+
+def test_checkpoint_is_imported_and_its_parent_only_on_request(site, name, tmp_path):
+    disk, volume = make_disk(), site.volume_with(OLD)
+    base = convert(disk, tmp_path / "disk.vhdx", "vhdx", "-o", "block_size=1M")
+    checkpoint = image_snapshots.avhdx(image_snapshots.make_4kn(base), disk, 4096, 1)
+    with pytest.raises(InvalidArgumentError, match=checkpoint.name):
+        site.images.import_image(base, volume, overwrite=True)
+    assert site.holds(volume, OLD)
+    site.images.import_image(checkpoint, volume, overwrite=True, allow_backing_file=True)
+    assert site.holds(volume, image_snapshots.changed(disk, 4096, 1).ljust(len(OLD), b"\0"))
+    assert namespace.get(site.session, volume).block_size == 4096
+    site.shell(f"copygate import disk.vhdx {name} --as-is", tmp_path)
+    assert site.holds(name, disk)
 
 
 def test_container_pads_an_odd_size_and_reports_it(site, tmp_path):

@@ -6,6 +6,8 @@ from pathlib import Path
 import copygate
 import pytest
 from support.disks import block_size_at, partitioned
+from support.image_snapshots import make_4kn
+from support.images import convert, make_disk
 from support.iscsi import missing
 from support.iscsi_service import PREFIX, Iscsi
 from support.process import free_address
@@ -91,10 +93,15 @@ def test_import_over_a_volume_corrects_its_size(stack: Stack, iscsi: Iscsi, tmp_
     iscsi.export("a", "--512e")
     iscsi.daemon.stop()
     assert "--4kn" in stack.copygate("import", image, "a", "--overwrite", "--take-over").stderr
+    # Only the header of this image shows its size.
+    vhdx = make_4kn(convert(make_disk(), tmp_path / "a.vhdx", "vhdx", "-o", "block_size=1M"))
+    refused = stack.copygate("import", vhdx, "a", "--overwrite", "--take-over", status=BUSY)
+    assert "iscsi unexport /a" in refused.stderr
     iscsi.command("unexport", "a")
     stack.copygate("import", image, "a", "--overwrite")
+    stack.copygate("import", vhdx, "new")
     iscsi.daemon.start()
-    assert seen(iscsi, "a") == 4096
+    assert [seen(iscsi, name) for name in ("a", "new")] == [4096, 4096]
 
 
 def test_up_detects_the_size(tmp_path: Path) -> None:

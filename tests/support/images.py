@@ -43,12 +43,12 @@ def _split(disk: bytes, length: int) -> list[bytes]:
     return [disk[offset : offset + length] for offset in range(0, len(disk), length)]
 
 
-def dmg(disk: bytes) -> bytes:
+def dmg(disk: bytes, method: int = 0x80000005) -> bytes:
     """A UDIF image with zlib chunks."""
     data, table, sector = b"", b"", 0
     for chunk in _split(disk, MIB):
         packed, count = zlib.compress(chunk), len(chunk) // 512
-        table += struct.pack(">IIQQQQ", 0x80000005, 0, sector, count, len(data), len(packed))
+        table += struct.pack(">IIQQQQ", method, 0, sector, count, len(data), len(packed))
         data, sector = data + packed, sector + count
     blocks = struct.pack(">4sIQQ176xI", b"mish", 1, 0, sector, len(table) // 40) + table
     listing = plistlib.dumps({"resource-fork": {"blkx": [{"Data": blocks}]}})

@@ -5,7 +5,6 @@ import io
 import os
 import random
 import struct
-import tarfile
 import tracemalloc
 import zipfile
 from pathlib import Path
@@ -14,16 +13,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from support import images
-from support.images import MIB, convert, make_disk, pipe_through, write
+from support.image_reading import DISK, holds, read, tar, zipped
+from support.images import MIB, convert, pipe_through, write
 from support.tools import run, same
 
 from gateway.base.progress import Monitor
-from gateway.images import formats, qemu
+from gateway.images import qemu
 from gateway.images.disk import BLOCK, CHUNK, Disk, data_runs
 from gateway.images.errors import ImageError
 from gateway.images.source import open_source
 
-DISK = make_disk()
 FIXED = ("vpc", "-o", "force_size=on,subformat=fixed")
 STREAM_OPTIMIZED = ("vmdk", "-o", "subformat=streamOptimized")
 CONTAINERS = {
@@ -49,46 +48,11 @@ BUILT_HERE = {"dmg": images.dmg, "cloop": images.cloop, "bochs": images.bochs}
 COMPRESSORS = ("gzip", "xz", "zstd", "bzip2")
 
 
-def read(image, wanted=None, *, allow_backing=False, notice=None):
-    """The disk in a path, or in bytes that arrive as a stream, and its format."""
-    image = io.BytesIO(image) if isinstance(image, bytes) else image
-    wanted = wanted and formats.parse(wanted, formats.READABLE)
-    with open_source(image, wanted, Monitor(notice=notice), allow_backing=allow_backing) as source:
-        if not isinstance(source.content, Disk):
-            return b"".join(source.content), source.format
-        disk = bytearray(source.content.size)
-        for offset, length in source.content.chunks():
-            disk[offset : offset + length] = source.content.read(length, offset)
-        return bytes(disk), source.format
-
-
-def holds(image, expected=DISK, **options):
-    return same(read(image, **options)[0], expected)
-
-
 def container(kind: str, folder: Path) -> Path:
     path = folder / f"image.{kind.split(maxsplit=1)[0]}"
     if kind in BUILT_HERE:
         return write(path, BUILT_HERE[kind](DISK))
     return convert(DISK, path, *CONTAINERS[kind])
-
-
-def tar(*members: tuple[str, bytes]) -> bytes:
-    """Without the padding that follows the end marker."""
-    parts = []
-    for name, content in members:
-        info = tarfile.TarInfo(name)
-        info.size = len(content)
-        parts += [info.tobuf(tarfile.USTAR_FORMAT), content, bytes(-len(content) % 512)]
-    return b"".join(parts) + bytes(1024)
-
-
-def zipped(*members: tuple[str, bytes], method: int = zipfile.ZIP_DEFLATED) -> bytes:
-    buffer = io.BytesIO()
-    with zipfile.ZipFile(buffer, "w", method) as archive:
-        for name, content in members:
-            archive.writestr(name, content)
-    return buffer.getvalue()
 
 
 @pytest.mark.parametrize("kind", [*CONTAINERS, *BUILT_HERE])
@@ -159,7 +123,7 @@ def test_vhd_size_comes_from_the_footer_and_not_the_geometry(tmp_path):
     assert holds(path)
 
 
-def test_differencing_disks_are_refused(tmp_path):
+def test_differencing_disk_without_its_parent_is_refused(tmp_path):
     vhd, vhdx = container("vhd", tmp_path), container("vhdx", tmp_path)
     images.patch_vhd(vhd, 60, struct.pack(">I", 4))
     parameters = struct.pack("<IIQ", MIB, 0, len(DISK))
@@ -210,13 +174,24 @@ def test_other_files_are_read_only_when_allowed_and_complete(kind, tmp_path):
     assert "--allow-backing-file" in refusal.value.hint
 
 
-def test_vmdk_with_parts_that_qemu_would_omit_is_refused(tmp_path):
+def test_vmdk_extents_that_qemu_would_omit_are_read_or_named(tmp_path):
     path, extent = referring("twoGbMaxExtentSparse", tmp_path)
     with pytest.raises(ImageError, match="only one extent"):
         read(extent)
-    path.write_text(path.read_text().replace("RW ", "RW 2048 ZERO\nRW "))
-    with pytest.raises(ImageError, match="RW ZERO"):
-        read(path, allow_backing=True)
+    text = path.read_text()
+    path.write_text(text.replace("RW ", "RW 2048 ZERO\nRDONLY "))
+    assert holds(path, bytes(MIB) + DISK, allow_backing=True)
+    run("qemu-img", "create", "-f", "qcow2", "-u", "-b", path, "-F", "vmdk", tmp_path / "o", "7M")
+    with pytest.raises(ImageError, match="cannot read"):
+        read(tmp_path / "o", allow_backing=True)
+    for line, message in (
+        ('RW 8 VMFSRDM "map"', "RW VMFSRDM"),
+        ('RW 8 FLAT "cut', "invalid line"),
+        ('encryption.keySafe = "vmware:key"', "encrypted"),
+    ):
+        path.write_text(text.replace("RW ", f"{line}\nRW "))
+        with pytest.raises(ImageError, match=message):
+            read(path, allow_backing=True, as_is=True)
 
 
 @pytest.mark.parametrize("program", COMPRESSORS)
