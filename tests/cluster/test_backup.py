@@ -245,9 +245,9 @@ def test_a_killed_backup_to_s3_goes_on_and_pruning_leaves_nothing(
         killed = subprocess.Popen(
             [COPYGATE, *store.where, "backup", "create", "disk", target], env=environment
         )
-        noted = "copygate/unfinished"  # the plan and an empty note are there from the beginning
+        noted = "copygate/unfinished"  # it begins with the plan, a claim and an empty note
         wait_until(
-            lambda: len(swift.objects("backups", noted)) > 2, "something is noted", interval=0.1
+            lambda: len(swift.objects("backups", noted)) > 3, "something is noted", interval=0.1
         )
         store.run("backup", "create", "disk", target, env=environment, status=5)
         killed.kill()

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Names of targets, file systems without hard links, and S3 settings against a loopback server."""
 
+import contextlib
 import errno
 import json
 import os
@@ -8,6 +9,7 @@ import stat
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from types import SimpleNamespace
 
 import pytest
 from support.s3_faults import S3
@@ -18,7 +20,9 @@ from gateway.backup.s3_settings import INSTANCE_CREDENTIALS
 from gateway.backup.store import UnansweredError
 from gateway.backup.target import Target
 from gateway.config.environment import check_backup_variables
-from gateway.errors import AccessError, ConfigError, InvalidArgumentError
+from gateway.daemon import installation
+from gateway.errors import AccessError, ConfigError, InvalidArgumentError, UnsupportedError
+from gateway.health import health
 from gateway.setup.actions import Actions
 
 
@@ -211,6 +215,13 @@ def test_setup_refuses_a_new_bucket_without_a_key(monkeypatch):
     with pytest.raises(ConfigError, match="need an encryption key"):
         actions.try_backup(values)
     actions.try_backup(values | {"key_file": "/key"})
+    server = SimpleNamespace(kind="mds", host="node2", version=installation.THIS.version)
+    monkeypatch.setattr("gateway.setup.actions.session", contextlib.nullcontext)
+    monkeypatch.setattr(health, "status", lambda _: SimpleNamespace(daemons=[server]))
+    actions.try_backup(values | {"no_encryption": True})
+    server.version = "0.7.0"  # its services would not start with the new key
+    with pytest.raises(UnsupportedError, match="node2"):
+        actions.try_backup(values | {"no_encryption": True})
     monkeypatch.setattr(Actions, "_list_bucket", lambda *_: True)
     actions.try_backup(values)
 
