@@ -5,9 +5,11 @@ Each operation has a module of its own. They are imported on first use, because 
 object stores and encryption are large.
 """
 
+import contextlib
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
-lazy from collections.abc import Callable, Sequence
+lazy from collections.abc import Callable, Iterator, Sequence
 lazy from threading import Event
 
 from gateway import cancellation, filestat
@@ -20,6 +22,7 @@ from gateway.errors import (
     UnavailableError,
 )
 from gateway.units import format_size, parse_period, parse_size
+lazy from gateway.backup import loss, placement
 lazy from gateway.backup.operations.create import Job
 lazy from gateway.backup.operations.find import find, overdue, select
 lazy from gateway.backup.operations.prune import Policy, prune
@@ -31,11 +34,15 @@ lazy from gateway.backup.operations.results import (
     backup_info,
 )
 lazy from gateway.backup.operations.verify import verify
+lazy from gateway.backup.seal import read_key
 lazy from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
 lazy from gateway.base.session import Session
+lazy from gateway.base.streams import parallel
+lazy from gateway.health.condition import BACKUP
 lazy from gateway.rpc.endpoint import parse_endpoint
 lazy from gateway.volume_rules import Operation
 lazy from gateway.volumes import namespace, permission
+lazy from gateway.volumes.jobs import JobLog, backup_target
 lazy from gateway.volumes.names import MARK, listed, volume_path
 lazy from gateway.volumes.retention import parse_keep
 
@@ -59,6 +66,7 @@ class Backups(Restoring):
         volume: str,
         *,
         full: bool = False,
+        new_target: bool = False,
         streams: int = STREAMS,
         rate: int | str = 0,
         progress: ProgressCallback | None = None,
@@ -71,11 +79,13 @@ class Backups(Restoring):
         backup reuses nothing at the target. `rate` limits the bytes read per second. After a
         failure or cancellation, the next call completes that backup and then backs up the changes
         since. Raises BusyError if another backup of the volume to this target is in progress.
+
+        Raises StorageError if the target has lost the cluster's earlier backups, unless
+        `new_target` is set. The volume's condition shows a failure until the next success.
         """
-        job = self._job([volume], streams, rate, full, Monitor(progress, cancel, notice))
-        if MARK in volume:
-            return job.back_up_snapshot(volume_path(volume))
-        return job.back_up_volumes([volume_path(volume)])[0]
+        path, monitor = volume_path(volume), Monitor(progress, cancel, notice)
+        with self._job([path], streams, rate, monitor, full=full, new_target=new_target) as job:
+            return job.back_up_snapshot(path) if MARK in path else job.back_up_volumes([path])[0]
 
     @cancellation.operation
     def create_group(
@@ -83,6 +93,7 @@ class Backups(Restoring):
         volumes: Sequence[str],
         *,
         full: bool = False,
+        new_target: bool = False,
         streams: int = STREAMS,
         rate: int | str = 0,
         progress: ProgressCallback | None = None,
@@ -97,8 +108,9 @@ class Backups(Restoring):
         paths = [volume_path(volume) for volume in listed(volumes)]
         if not paths or any(MARK in path for path in paths) or len(set(paths)) < len(paths):
             raise InvalidArgumentError("a group needs one or more distinct volumes, not snapshots")
-        job = self._job(paths, streams, rate, full, Monitor(progress, cancel, notice))
-        return job.back_up_volumes(paths)
+        monitor = Monitor(progress, cancel, notice)
+        with self._job(paths, streams, rate, monitor, full=full, new_target=new_target) as job:
+            return job.back_up_volumes(paths)
 
     def get(self, name: str) -> BackupInfo:
         """Returns the backup with this ID, or the latest backup of the volume with this name.
@@ -116,6 +128,13 @@ class Backups(Restoring):
         its beginning.
         """
         return tuple(map(backup_info, select(self._repository().backups(), volume, cluster)))
+
+    def owners(self, backups: Sequence[BackupInfo]) -> dict[str, str]:
+        """By ID: who owned each backup's volume at the last of these backups. "": not known."""
+        repository, last = self._repository(), {one.volume_uuid: one.id for one in backups}
+        found = parallel(partial(placement.read_owner, repository), last.values(), STREAMS)
+        owners = dict(zip(last, found, strict=True))
+        return {one.id: owners[one.volume_uuid] for one in backups}
 
     def latest(self) -> dict[str, BackupInfo]:
         """Returns each volume's latest backup by the volume's UUID, which a rename keeps."""
@@ -142,7 +161,7 @@ class Backups(Restoring):
         progress: ProgressCallback | None = None,
         cancel: Event | None = None,
     ) -> Verification:
-        """Reads one backup (see `get`), or all, and compares the checksums.
+        """Reads one backup (see `get`), or all, also of file systems, and compares the checksums.
 
         `deep=False` checks only that the objects exist and have their sizes. Damage does not raise
         an error: test `ok` in the result. It is recorded at the target, so that new backups do not
@@ -150,7 +169,8 @@ class Backups(Restoring):
         """
         monitor = Monitor(progress, cancel)
         check_start(streams, monitor)
-        return verify(self._repository(), name, deep=deep, streams=streams, monitor=monitor)
+        key = None if self._key_file is None else read_key(self._key_file)
+        return verify(self._target(), key, name, deep=deep, streams=streams, monitor=monitor)
 
     @cancellation.operation
     def prune(
@@ -206,7 +226,8 @@ class Backups(Restoring):
 
     def _mixed_volumes(self) -> set[str]:
         """The UUIDs of the volumes that are being rewritten."""
-        entries = self._asked(lambda: tuple(namespace.walk(self._session, "/", recursive=True)))
+        walk = namespace.walk(self._session, "/", recursive=True, all_owners=True)
+        entries = self._asked(lambda: tuple(walk))
         return {volume.uuid.hex() for _, volume in entries or () if volume.rewrite}
 
     def _asked[Answer](self, question: Callable[[], Answer]) -> Answer | None:
@@ -224,24 +245,39 @@ class Backups(Restoring):
             )
             raise
 
+    @contextlib.contextmanager
     def _job(
-        self, names: Sequence[str], streams: int, rate: int | str, full: bool, monitor: Monitor
-    ) -> Job:
+        self,
+        paths: Sequence[str],
+        streams: int,
+        rate: int | str,
+        monitor: Monitor,
+        *,
+        full: bool,
+        new_target: bool,
+    ) -> Iterator[Job]:
+        session = self._session
         limit = parse_size(str(rate))
         if 0 < limit < RATE_MIN:
             raise InvalidArgumentError(
                 f"--rate must be at least {format_size(RATE_MIN)} per second"
             )
         check_start(streams, monitor)
-        self._session.capabilities.require(Capability.SNAPSHOTS, "backups")
-        for name in names:  # before a target is made for nothing
-            namespace.get(self._session, name)
-            hint = "exclude it from scheduled backups"
-            permission.check(self._session, name, Operation.BACKUP, hint=hint)
-        repository = self._repository(create=True)
-        if repository.is_new:  # the directory may be where a file system should be mounted
-            monitor.notify(f"{self._url} contains no backups: initialized as a new target")
-        return Job(self._session, repository, streams, limit, full, monitor)
+        session.capabilities.require(Capability.SNAPSHOTS, "backups")
+        for path in paths:  # before a target is made for nothing
+            namespace.get(session, path)
+        volumes = [path.partition(MARK)[0] for path in paths]
+        # The backup of a snapshot must not count as a current backup of its volume.
+        name = backup_target(self._url) + " (snapshot)" * (volumes != paths)
+        with JobLog(session, BACKUP, name, None, monitor.notify).attempt(volumes):
+            for path in paths:
+                hint = "exclude it from scheduled backups"
+                permission.check(session, path, Operation.BACKUP, hint=hint)
+            with loss.guarded(session, self._url, self._target, is_new=new_target):
+                repository = self._repository(create=True)
+                if repository.is_new:
+                    monitor.notify(f"{self._url} contains no backups: initialized as a new target")
+                yield Job(session, repository, streams, limit, full, monitor)
 
 
 def _has_cluster(session: Session) -> bool:

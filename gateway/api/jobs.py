@@ -2,11 +2,12 @@
 """Removes scheduled jobs that were given up from the conditions of their volumes."""
 
 import contextlib
+from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
 
 from gateway.base.session import Session
-from gateway.errors import InvalidArgumentError, NotFoundError
+from gateway.errors import AccessError, InvalidArgumentError, NotFoundError
 from gateway.health.volumes import conditions
 from gateway.proto.conditions_pb2 import ForgetJobsRequest
 from gateway.volumes import namespace
@@ -30,7 +31,8 @@ def forget(session: Session, names: Sequence[str], target: str | None) -> tuple[
     targets = {target, backup_target(target)} if target else {""}
     paths = [volume_path(name) for name in names]
     for path in paths:  # before anything changes
-        namespace.get(session, path)
+        with contextlib.suppress(AccessError):  # the jobs of any owner can be forgotten
+            namespace.entry(session, path)
     forgotten: list[ForgottenJob] = []
     for path in paths or _volumes_with(session, targets):
         for one in targets:
@@ -41,7 +43,13 @@ def forget(session: Session, names: Sequence[str], target: str | None) -> tuple[
 
 
 def _volumes_with(session: Session, targets: set[str]) -> list[str]:
-    entries = namespace.walk(session, "/", recursive=True)
-    paths = [path for path, item in entries if not (item.is_folder or item.original_path)]
-    found = conditions(session, paths).items()
-    return [path for path, one in found if any(job.target in targets for job in one.jobs)]
+    paths = defaultdict(list)
+    for path, item in namespace.walk(session, "/", recursive=True, all_owners=True):
+        if not item.original_path:
+            paths[item.owner].append(path)
+    return [
+        path
+        for owner, owned in paths.items()
+        for path, one in conditions(session.as_owner(owner), owned).items()
+        if any(job.target in targets for job in one.jobs)
+    ]

@@ -55,6 +55,14 @@ def open_target(
     return _checked(target, seal, _read(target)), known is None
 
 
+def stored(target: Target) -> dict[str, Any]:
+    """The object's content, which needs no key. Empty if it is missing or damaged."""
+    try:
+        return _read(target)
+    except NotFoundError, ValueError, TypeError:
+        return {}
+
+
 def _read(target: Target) -> dict[str, Any]:
     return dict(json.loads(target.get(ABOUT, first=True)))
 

@@ -9,7 +9,6 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 
-from gateway.backup.names import owner
 from gateway.backup.store import Found
 from gateway.backup.target import Target
 from gateway.base.streams import parallel
@@ -30,7 +29,7 @@ def _sample(pieces: Sequence[Found]) -> Iterator[str]:
     that archives what is not read, the test itself would keep the oldest readable."""
     by_writer: dict[str, list[Found]] = defaultdict(list)
     for piece in pieces:
-        by_writer[owner(piece.name)].append(piece)
+        by_writer[piece.name.rpartition("/")[0]].append(piece)
     for those in by_writer.values():
         large = [piece for piece in those if piece.size >= _SMALL] or those
         yield min(large, key=lambda piece: piece.modified).name

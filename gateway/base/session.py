@@ -13,6 +13,7 @@ from gateway import forking
 from gateway.base import loop
 from gateway.base.renewing import Renewer, Target
 from gateway.client._capabilities import Capability, learn
+from gateway.rpc.curvebs import ROOT_OWNER
 from gateway.rpc.endpoint import parse_endpoint
 from gateway.rpc.sockets import accepts
 from gateway.textfile import PASSWORD_VARIABLE, read_secret
@@ -118,6 +119,18 @@ class Session:
         """
         other = replace(self, login=login, owner=owner)
         other._client, other._capabilities = self.client.acting_as(login, owner), self.capabilities
+        return other
+
+    def as_owner(self, owner: str) -> Self:
+        """A session on the same connection that can use the volumes of `owner`. Do not close it.
+
+        Only root has a password, so this session is returned if either of the two is root.
+        """
+        if self.owner in (owner, ROOT_OWNER) or owner == ROOT_OWNER:
+            return self
+        other = replace(self, owner=owner)
+        other._client, other._capabilities = self.client.as_owner(owner), self.capabilities
+        other._loop, other._renewer = self._loop, self._renewer
         return other
 
     @property

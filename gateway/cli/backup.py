@@ -7,9 +7,15 @@ lazy from collections.abc import Sequence
 import click
 
 from gateway.api.backups import DAY_S, Backups
+from gateway.base.results import to_json
 from gateway.cli import backup_restore, backup_schedule
 from gateway.cli.app import PERIOD, SIZE, VOLUME, App, pass_app, table
-from gateway.cli.backup_options import no_encryption_option, on_target, streams_option
+from gateway.cli.backup_options import (
+    new_target_option,
+    no_encryption_option,
+    on_target,
+    streams_option,
+)
 from gateway.cli.progress import progress_bar
 from gateway.errors import StorageError
 from gateway.units import format_size
@@ -41,8 +47,9 @@ for _command in (*backup_restore.COMMANDS, *backup_schedule.COMMANDS):
     help="Maximum bytes to read per second, for example 50M.",
 )  # fmt: skip
 @click.option("--full", is_flag=True, help="Copy all data and reuse nothing from older backups.")
+@new_target_option
 @pass_app
-def create(app: App, *, volume: str, backups: Backups, streams: int, rate: int, full: bool) -> None:
+def create(app: App, *, volume: str, backups: Backups, **options: Any) -> None:
     """Back up a volume or a snapshot.
 
     The volume can stay in use. The command creates a snapshot of the volume and keeps it until the
@@ -52,9 +59,7 @@ def create(app: App, *, volume: str, backups: Backups, streams: int, rate: int, 
     end_at_once()
     yield_processor()
     with progress_bar(app) as bar:
-        made = backups.create(
-            volume, full=full, streams=streams, rate=rate, progress=bar, notice=app.note
-        )
+        made = backups.create(volume, **options, progress=bar, notice=app.note)
     text = (
         f"backup {made.id} of {made.volume}: {format_size(made.read)} read, "
         f"{format_size(made.added)} added, in {made.seconds:.1f} s"
@@ -77,7 +82,9 @@ def list_backups(
 ) -> int:
     """List the backups, oldest first."""
     found = backups.list(volume, cluster=cluster)
-    app.emit(found, lambda: _print_backups(found, "no backups"))
+    owners = backups.owners(found)
+    listed = [to_json(one) | {"owner": owners[one.id]} for one in found]
+    app.emit(listed, lambda: _print_backups(found, "no backups", owners))
     late = backups.overdue(max_age, volume, cluster=cluster) if max_age else ()
     for b in late:
         click.echo(f"{b.volume} has no current backup: {b.id} is dated {_when(b)}", err=True)
@@ -88,7 +95,9 @@ def _when(found: BackupInfo) -> str:
     return f"{found.created.astimezone():%Y-%m-%d %H:%M:%S}"
 
 
-def _print_backups(found: Sequence[BackupInfo], empty: str) -> None:
+def _print_backups(
+    found: Sequence[BackupInfo], empty: str, owners: dict[str, str] | None = None
+) -> None:
     columns = ["backup", "volume", "created", ">size", ">read", ">added", "cluster", "host"]
     rows = [
         [
@@ -97,6 +106,9 @@ def _print_backups(found: Sequence[BackupInfo], empty: str) -> None:
         ]
         for b in found
     ]
+    if owners:
+        columns.append("owner")
+        rows = [[*row, owners[row[0]] or "unknown"] for row in rows]
     table(columns, rows, empty)
 
 

@@ -66,6 +66,10 @@ def check_variables(*, has_key: bool) -> None:
 no_encryption_option = click.option(
     "--no-encryption", is_flag=True, help="Allow a new S3 target without an encryption key."
 )
+new_target_option = click.option(
+    "--new-target", is_flag=True,
+    help="Start again at a target that lacks this cluster's earlier backups, such as a new disk.",
+)  # fmt: skip
 streams_option = click.option(
     "--streams", type=click.IntRange(1, STREAMS_MAX), default=STREAMS, show_default=True,
     help="Number of backup objects to copy concurrently.",

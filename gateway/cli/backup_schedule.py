@@ -5,11 +5,17 @@ from typing import Any
 
 import click
 
-from gateway.api.backup_schedule import MAX_AGE, BackupJob, run_backups
+from gateway.api.backup_schedule import MAX_AGE, BackupJob
 from gateway.cli.app import PERIOD, SIZE, VOLUME, App, pass_app
-from gateway.cli.backup_options import check_variables, no_encryption_option, streams_option
+from gateway.cli.backup_options import (
+    check_variables,
+    new_target_option,
+    no_encryption_option,
+    streams_option,
+)
 from gateway.cli.progress import progress_bar
 lazy from gateway.backup.streams import end_at_once, yield_processor
+lazy from gateway.library.backup_run import run_backups
 
 
 @click.command()
@@ -19,10 +25,14 @@ lazy from gateway.backup.streams import end_at_once, yield_processor
     "--group", "groups", metavar="'VOLUME VOLUME...'", multiple=True,
     help="Volumes to back up as of the same point in time (a consistency group).",
 )  # fmt: skip
-@click.option("--all-volumes", is_flag=True, help="Back up every volume, except replicas.")
+@click.option(
+    "--all-volumes", is_flag=True,
+    help="Back up the volumes and file systems of all owners, except replicas.",
+)  # fmt: skip
 @click.option(
     "--exclude", metavar="PATTERN", multiple=True,
-    help="A volume, directory or shell pattern that --all-volumes omits.",
+    help="A volume, directory or shell pattern that --all-volumes omits. A file system is "
+    "filesystems/NAME.",
 )  # fmt: skip
 @click.option("--key-file", type=click.Path(dir_okay=False), help="File with the encryption key.")
 @no_encryption_option
@@ -46,6 +56,7 @@ lazy from gateway.backup.streams import end_at_once, yield_processor
     "--max-age", type=PERIOD, default=MAX_AGE, show_default=True, metavar="PERIOD",
     help="Age of a volume's latest backup at which the status and the alerts report it as late.",
 )  # fmt: skip
+@new_target_option
 @pass_app
 def run(app: App, *, target: str | None, groups: tuple[str, ...], **options: Any) -> int:
     """Back up the configured volumes and prune their backups.
@@ -67,7 +78,9 @@ def run(app: App, *, target: str | None, groups: tuple[str, ...], **options: Any
         click.echo(f"copygate: {subject} failed: {failure.message}", err=True)
         if failure.hint:
             click.echo(f"  {failure.hint}", err=True)
-    text = f"{len(done.created)} backups created, {len(done.deleted)} deleted"
+    text = (
+        f"{len(done.created) + len(done.file_systems)} backups created, {len(done.deleted)} deleted"
+    )
     app.emit(done, lambda: click.echo(f"{text}, {len(done.failures)} failures"))
     return 0 if done.ok else 1
 

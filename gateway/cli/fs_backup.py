@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from gateway.cli.app import FILE_SYSTEM, App, pass_app, table
+from gateway.cli.backup_options import new_target_option
 from gateway.cli.fs_options import (
     Command,
     counted,
@@ -78,6 +79,8 @@ def _damaged(backup: Backup) -> str:
     "--no-encryption", is_flag=True,
     help="Allow an S3 target without a key, although its last backup is encrypted or it has none.",
 )  # fmt: skip
+@click.option("--full", is_flag=True, help="Copy all data and reuse nothing from older backups.")
+@new_target_option
 @click.option(
     "--keep-last", type=click.IntRange(1), metavar="N",
     help="Afterwards, delete all but the latest N backups of this file system, and the last "
@@ -92,13 +95,15 @@ def backup(
     target: str,
     key_file: Path | None,
     no_encryption: bool,
+    full: bool,
+    new_target: bool,
     keep_last: int | None,
     **s3: str | None,
 ) -> int:
     """Back up a file system as it is at one moment.
 
-    TARGET is a directory or s3://BUCKET/PREFIX. The file system can stay in use. Each backup is a
-    full copy of the metadata and the data. If files are damaged or unreadable, they are named, the
+    TARGET is a directory or s3://BUCKET/PREFIX. The file system can stay in use. A backup shares
+    the unchanged data with the last one. If files are damaged or unreadable, they are named, the
     other files are saved, and the exit status is 10. A failed backup has another status.
     """
     if key_file is None:
@@ -109,7 +114,9 @@ def backup(
             click.echo(f"copygate: warning: {warning}", err=True)
     backups = _open(app, target, key_file, s3)
     with progress_bar(app) as bar:
-        made = backups.create(name, Monitor(bar), no_encryption=no_encryption)
+        made = backups.create(
+            name, Monitor(bar), full=full, new_target=new_target, no_encryption=no_encryption
+        )
     pruned = backups.prune(made, keep_last) if keep_last else ()
     text = f"backup {made.id} of {name}: {counted(made.files)}, {format_size(made.live_bytes)}"
     text += f"; deleted {len(pruned)} older backups" if pruned else ""

@@ -136,8 +136,13 @@ class MdsClient:
 
     def acting_as(self, login: str, owner: str) -> MdsClient:
         """A client on the same connections, whose calls have the rights of a web login."""
-        other = copy.copy(self)
+        other = self.as_owner(owner)
         other.send = partial(self._servers.call, login=login)
+        return other
+
+    def as_owner(self, owner: str) -> MdsClient:
+        """A client on the same connections, for an owner that has no password."""
+        other = copy.copy(self)
         other.owner, other._root_password = owner, None
         return other
 

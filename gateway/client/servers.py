@@ -66,7 +66,7 @@ REPEATABLE = {
     *("CreateSnapShot", "ListSnapShot", "ProtectSnapShot", "UnprotectSnapShot"),
     *("FetchAuthority", "Reissue", "SetBlockSize", "GetTimeline"),
     *("GetLogin", "ListLogins", "AuthorizeIo", "WebServers", "FindVolumes", "GetPassword"),
-    *("ListLosses", "RecordUnit", "RecordDisks"),
+    *("ListLosses", "RecordUnit", "RecordDisks", "NoteBackupTarget"),
     *("ListClients", "ListAuditEvents", "GetSetup"),
 }
 """Methods that may be called again when it is not known what became of a call."""

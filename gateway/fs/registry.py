@@ -32,9 +32,13 @@ DIRECTORY = "/filesystems"
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 
 
+def is_name(name: str) -> bool:
+    return bool(_NAME.fullmatch(name))
+
+
 def checked_name(name: str, kind: str) -> str:
     """Raises InvalidArgumentError."""
-    if not _NAME.fullmatch(name):
+    if not is_name(name):
         raise InvalidArgumentError(
             f"{name[:80]!r} is not a valid name for a {kind}",
             hint="use up to 63 letters, digits and . _ -, beginning with a letter or digit",

@@ -59,7 +59,7 @@ class VolumeProblem:
 
 @dataclass(frozen=True, slots=True)
 class ScheduledJob:
-    """A backup or replication of a volume that is expected to be repeated."""
+    """A backup or replication that is expected to be repeated, or a failed manual backup."""
 
     kind: str
     """Either backup or replica."""
@@ -69,6 +69,7 @@ class ScheduledJob:
     last_success: datetime | None
     """When the last successful attempt began."""
     max_age_s: int
+    """0 for a manual backup."""
     error: str | None
 
 
@@ -342,7 +343,9 @@ def _of_job(volume: str, job: JobRecord, now_s: int) -> Iterator[VolumeProblem]:
     if (code := job_code(job, now_s)) is None:
         return
     age_s = now_s - _counted_from(job)
-    if age_s < 0:
+    if not job.max_age_s:
+        history = "not scheduled"
+    elif age_s < 0:
         history = "its record is dated in the future"
     elif job.last_success_s:
         history = f"last success {format_period(age_s)} ago"

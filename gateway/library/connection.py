@@ -7,7 +7,7 @@ from threading import Event
 from typing import Self
 
 from gateway.api.audit import AuditEvent, recent_events
-from gateway.api.backup_schedule import BackupJob, BackupRun, run_backups
+from gateway.api.backup_schedule import BackupJob, BackupRun
 from gateway.api.backups import Backups
 from gateway.api.clones import Clones
 from gateway.api.exports import Exports
@@ -30,6 +30,7 @@ from gateway.health.status import Status
 from gateway.library.filesystems import FileSystems
 from gateway.report.gather import daily_report
 from gateway.report.result import DailyReport
+lazy from gateway.library.backup_run import run_backups
 
 
 class Connection:

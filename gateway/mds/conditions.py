@@ -14,11 +14,12 @@ from google.protobuf.message import DecodeError, Message
 from gateway.errors import StorageError
 from gateway.health import condition, health, paths, single_paths
 from gateway.health.scrub import SHOWS_PRESENT
-from gateway.mds import devices, failed_units, status
+from gateway.mds import backup_targets, devices, failed_units, status
 from gateway.mds.copysets import pool
 from gateway.mds.doors.answers import answer
 from gateway.mds.doors.context import Context
 from gateway.mds.doors.shared import Shared
+from gateway.mds.security.rules import ALL_VOLUMES
 from gateway.mds.store import Space, Transaction, get_record, parse, u64
 from gateway.mds.store.refusal import ClusterRefusalError, RefusalError
 from gateway.mds.store.seal import DamagedRecordError
@@ -71,6 +72,7 @@ class Conditions:
             "GetConditions": self._get,
             "RecordJob": partial(self._serve, "RecordJob", self._record, co.RecordJobResponse),
             "ForgetJobs": partial(self._serve, "ForgetJobs", self._forget, co.ForgetJobsResponse),
+            "NoteBackupTarget": self._note_target,
             "RecordUnit": self._record_unit,
             "RecordDisks": self._record_disks,
         }
@@ -196,7 +198,8 @@ class Conditions:
         found, iqns = {}, set()
         for path in request.paths:
             with contextlib.suppress(RefusalError, DamagedRecordError):  # such as a deleted one
-                found[path] = tree.find_open_to_reads(txn, path, caller).info
+                find = tree.find if jobs.is_file_system(path) else tree.find_open_to_reads
+                found[path] = find(txn, path, caller).info
                 iqns.update(exported.targets(txn, found[path].id))
         luns = _luns(txn, _exports(txn, iqns), targets)
         gatherer = self._gatherer(txn)
@@ -204,9 +207,15 @@ class Conditions:
         return co.GetConditionsResponse(statusCode=ns.kOK, volumes=facts)
 
     def _record(self, txn: Transaction, request: Any) -> Message:
-        found = tree.find_open_to_io(txn, request.fileName, self._context.caller(request))
+        found = jobs.find(txn, request.fileName)
         jobs.record(txn, found, request, self._context.now_us() // 1_000_000)
         return co.RecordJobResponse(statusCode=ns.kOK, uuid=found.info.uuid)
+
+    async def _note_target(self, request: Any, _: bytes, peer: Peer) -> Reply:
+        now_s, who = self._context.now_us() // 1_000_000, peer.principal
+        user = who.name if who is not None and not who.roles & ALL_VOLUMES else ""
+        note = partial(backup_targets.note, user=user, request=request, now_s=now_s)
+        return Reply(await self._context.run(note))
 
     async def _record_unit(self, request: Any, _: bytes, _peer: Peer) -> Reply:
         now_s = self._context.now_us() // 1_000_000
@@ -219,7 +228,7 @@ class Conditions:
         return Reply(RecordDisksResponse())
 
     def _forget(self, txn: Transaction, request: Any) -> Message:
-        info = tree.find_volume(txn, request.fileName, self._context.caller(request)).info
+        info = jobs.find(txn, request.fileName).info
         forgotten = jobs.forget(txn, info.id, request.target)
         return co.ForgetJobsResponse(statusCode=ns.kOK, forgotten=forgotten)
 
@@ -261,6 +270,9 @@ class _Gatherer:
 
     def facts(self, path: str, info: ns.FileInfo, luns: Iterable[co.LunFacts]) -> co.VolumeFacts:
         facts = co.VolumeFacts(volume=path, now_s=self.now_s, unfinished=operation_of(info))
+        if info.fileType == ns.INODE_DIRECTORY:  # of a file system
+            facts.jobs.extend(jobs.of_file(self._txn, info.id))
+            return facts
         source = None
         if not info.HasField("link"):
             facts.pool.CopyFrom(self._pool(info))

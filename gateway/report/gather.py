@@ -2,6 +2,8 @@
 """Queries a cluster for its daily report."""
 
 import time
+from collections.abc import Iterator
+from itertools import islice
 
 from gateway import cancellation
 from gateway.base.session import Session
@@ -77,7 +79,18 @@ def _gather(
         warnings=tuple(warning for warning in status.warnings if warning not in shown),
     )
     alerts = (*failed_units.problems(response), *devices.problems(status.chunkservers))
-    return report, [*(Fault(one.key, one.what, one.hint) for one in alerts), *faults]
+    faults = [*(Fault(one.key, one.what, one.hint) for one in alerts), *faults]
+    if not any(one.unit == "copygate-backup" for one in response.failed_units):
+        faults += islice(_failed_backups(status), 1)
+    return report, faults
+
+
+def _failed_backups(status: Status) -> Iterator[Fault]:
+    """They have one key, because one cause fails many backups. The daily report lists them."""
+    for one in status.volume_conditions:
+        for problem in one.condition.problems:
+            if problem.code == _FAILED:
+                yield Fault(_FAILED, problem.what, problem.hint)
 
 
 def cluster_name(status: Status) -> str:

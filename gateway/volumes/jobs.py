@@ -11,6 +11,7 @@ from typing import Any
 from gateway.base.session import Session
 from gateway.errors import (
     CopygateError,
+    InvalidArgumentError,
     NotFoundError,
     OperationCancelledError,
     UnavailableError,
@@ -27,7 +28,8 @@ def backup_target(target: str) -> str:
 class JobLog:
     """One run of a job. A result that cannot be recorded never makes the run fail.
 
-    Without `max_age_s` the run is not scheduled, and only its success counts for a known job.
+    Without `max_age_s` the run is not scheduled. Its success then counts for a known job, and the
+    failure of a backup is shown until the next success.
     """
 
     def __init__(
@@ -62,7 +64,10 @@ class JobLog:
         self._send(uuids, took_s=math.floor(time.monotonic() - began))
 
     def _fail(self, uuids: dict[str, bytes], error: Exception) -> None:
-        if self._max_age_s and not isinstance(error, OperationCancelledError):
+        is_shown = self._max_age_s or (
+            self._kind == "backup" and not isinstance(error, InvalidArgumentError)
+        )
+        if is_shown and not isinstance(error, OperationCancelledError):
             self._send(uuids, error=str(error).encode(errors="replace").decode())
 
     def _send(self, uuids: dict[str, bytes], **result: Any) -> dict[str, bytes]:

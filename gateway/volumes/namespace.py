@@ -52,13 +52,22 @@ def check_id(found: Volume | None, path: str, if_id: int | None) -> None:
 
 
 def walk(
-    session: Session, folder: str, *, recursive: bool = False, after: str = "", depth: int = 0
+    session: Session,
+    folder: str,
+    *,
+    recursive: bool = False,
+    all_owners: bool = False,
+    after: str = "",
+    depth: int = 0,
 ) -> Iterator[tuple[str, Volume]]:
     """What a folder has, behind the name ``after``, page by page; each folder before what is in
     it."""
     more = True
     while more:
-        page = session.call(list_request(folder, after))
+        request = list_request(folder, after)
+        if all_owners:
+            request.allOwners = True
+        page = session.call(request)
         more = bool(after := page.next)
         for info in page.fileInfo:
             path = f"{folder.rstrip('/')}/{info.fileName}"
@@ -69,7 +78,9 @@ def walk(
             yield path, item
             if recursive and item.is_folder and depth < DEPTH_MAX:
                 with contextlib.suppress(NotFoundError):  # deleted since it was listed
-                    yield from walk(session, path, recursive=True, depth=depth + 1)
+                    yield from walk(
+                        session, path, recursive=True, all_owners=all_owners, depth=depth + 1
+                    )
 
 
 def clients(session: Session, name: str, *, writers: bool = False) -> list[str]:

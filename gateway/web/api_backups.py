@@ -26,7 +26,7 @@ router = APIRouter(tags=["Backups"])
 
 
 class NewBackup(Body):
-    """`initialize` allows a target that has never had a backup."""
+    """`initialize` allows a target that has no backups, or has lost the earlier ones."""
 
     volume: str
     initialize: bool = False
@@ -135,7 +135,9 @@ def create_backup(user: User, body: NewBackup, if_id: SeenId = None) -> Job:
     def back_up(cluster: Connection, **monitor: Any) -> CreatedBackup:
         job = target.job
         try:
-            return target.open(cluster).create(path, streams=job.streams, rate=job.rate, **monitor)
+            return target.open(cluster).create(
+                path, new_target=body.initialize, streams=job.streams, rate=job.rate, **monitor
+            )
         finally:
             target.expire()
 

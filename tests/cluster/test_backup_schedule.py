@@ -14,11 +14,12 @@ from support.tools import CLEAN_ENV, COPYGATE, ROOT, copygate, copygate_json
 from support.up import Up
 from support.waiting import wait_until
 
-from gateway.api.backup_schedule import BackupJob, run_backups
+from gateway.api.backup_schedule import BackupJob
 from gateway.api.backups import Backups
 from gateway.api.volumes import Volumes
 from gateway.base.session import Session
 from gateway.errors import InvalidArgumentError, UnavailableError
+from gateway.library.backup_run import run_backups
 
 SIZE = 64 << 20
 

@@ -12,13 +12,14 @@ from support.tools import copygate
 from support.up import Up
 from support.waiting import wait_until
 
-from gateway.api.backup_schedule import BackupJob, run_backups
+from gateway.api.backup_schedule import BackupJob
 from gateway.api.images import Images
 from gateway.api.replication import Replication
 from gateway.api.snapshots import Snapshots
 from gateway.api.volumes import Volumes
 from gateway.errors import CopygateError, OperationCancelledError
 from gateway.health import health
+from gateway.library.backup_run import run_backups
 from gateway.volumes import namespace
 
 

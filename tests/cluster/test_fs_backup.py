@@ -57,7 +57,7 @@ def test_damaged_files_are_named_and_the_others_are_saved(shares, s3, tmp_path):
         backups = Backups(cluster, str(target))
 
         def back_up():
-            made = backups.create("shared", Monitor())
+            made = backups.create("shared", Monitor(), full=True)
             backups.prune(made, 1)
             return made
 
@@ -73,7 +73,7 @@ def test_damaged_files_are_named_and_the_others_are_saved(shares, s3, tmp_path):
             rule.remove()
 
         lose(s3, b"trashed")
-        saved = shares.fs("backup", "shared", target)
+        saved = shares.fs("backup", "shared", target, "--full")
         assert (saved["damaged_files"], saved["damaged_deleted_files"]) == ([], ["/trashed"])
         lose(s3, b"early")
         has_late = back_up()
@@ -119,12 +119,12 @@ def test_unreadable_object_costs_one_file_and_an_outage_the_backup(
         backups = Backups(cluster, str(target))
         assert len(backups.list()) == 1
         s3.inject("error", on="GET", name=unlucky, times=2)  # ends when the first read gives up
-        assert not backups.create("refused", Monitor()).damaged
+        assert not backups.create("refused", Monitor(), full=True).damaged
         s3.inject("error", on="GET", name=unlucky, times=None)
-        assert backups.create("refused", Monitor()).damaged == 1
+        assert backups.create("refused", Monitor(), full=True).damaged == 1
         monkeypatch.setattr(salvage, "UNANSWERED_MAX", 0)
         with pytest.raises(PassingError):
-            backups.create("refused", Monitor())
+            backups.create("refused", Monitor(), full=True)
     s3.clear()
 
 

@@ -18,7 +18,7 @@ from support.up import Up
 from support.waiting import LIMIT_S, wait_until
 
 from gateway import core
-from gateway.api.backup_schedule import BackupJob, run_backups
+from gateway.api.backup_schedule import BackupJob
 from gateway.api.backups import Backups
 from gateway.base.loop import wait
 from gateway.base.session import Session
@@ -31,6 +31,7 @@ from gateway.errors import (
     UnavailableError,
 )
 from gateway.iscsi import export_records
+from gateway.library.backup_run import run_backups
 from gateway.nbd.server import Server
 from gateway.proto import export_pb2 as ex
 from gateway.proto import iscsi_pb2

@@ -8,12 +8,13 @@ import pytest
 from support.tools import copygate, copygate_json
 from support.up import Up
 
-from gateway.api.backup_schedule import BackupJob, run_backups
+from gateway.api.backup_schedule import BackupJob
 from gateway.api.backups import Backups
 from gateway.api.images import Images
 from gateway.api.volumes import Volumes
 from gateway.base.session import Session
 from gateway.errors import BusyError, OperationCancelledError
+from gateway.library.backup_run import run_backups
 from gateway.volumes import namespace
 
 DATA = b"data" * (1 << 18)

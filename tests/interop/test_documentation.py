@@ -38,6 +38,10 @@ ELSEWHERE = {
         ("mount /mnt/d1", "copygate disk replace", "copygate disk remove", "node1# copygate disk"),
         "tests/systemd/test_daily_work.py",
     ),
+    **dict.fromkeys(
+        (f"node1# copygate {word}" for word in ("backup", "--owner", "fs")),
+        "tests/systemd/test_nightly_backup.py",
+    ),
     "copygate rejoin": "tests/cluster/test_old_folder.py",
     **dict.fromkeys(
         ("node1# copygate setup", "node2# copygate setup"), "tests/systemd/test_setup.py"

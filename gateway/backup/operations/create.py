@@ -102,7 +102,7 @@ class Job:
             if snapshot.may_be_torn:
                 monitor.notify(torn_warning(plan.snapshot))
             if (placed := volume_pools.placement_of(session, snapshot)) is not None:
-                placement.write(repository, plan.id, placed, snapshot.block_size)
+                placement.write(repository, plan.id, placed, snapshot.block_size, snapshot.owner)
             origin = next_origin(repository.backups(), plan, cluster)
             with kept_alive(repository, plan):
                 changed = backup_plan.changes(session, repository, plan, opened, monitor)

@@ -161,7 +161,8 @@ def _extend_file(
 
 def _list_dir(txn: Transaction, call: Call, request: ns.ListDirRequest) -> ns.ListDirResponse:
     caller = call.caller(request)
-    entries, more = files.listing(txn, caller, request.fileName, request.after, request.limit)
+    viewer = None if request.allOwners else caller
+    entries, more = files.listing(txn, viewer, request.fileName, request.after, request.limit)
     if request.usableOnly:
         entries = [info for info in entries if not is_reserved(info)]
     response = ns.ListDirResponse(statusCode=ns.kOK, fileInfo=entries, next=more)

@@ -222,6 +222,7 @@ RULES: dict[str, dict[str, Rule | Maker]] = {
         "SetBlockSize": _change_file,
         "GetConditions": lambda r: Rule(READERS, reads=tuple(r.paths)),
         "RecordJob": _io,
+        "NoteBackupTarget": Rule(USERS),
         "RecordUnit": Rule(ALL_VOLUMES | METADATA_SERVERS),
         "RecordDisks": Rule(ADMIN | CHUNKSERVERS),
         "ForgetJobs": _change_file,

@@ -140,11 +140,11 @@ PAGE_MAX = 1000
 
 
 def listing(
-    txn: Transaction, caller: Caller, path: str, after: str = "", limit: int = 0
+    txn: Transaction, caller: Caller | None, path: str, after: str = "", limit: int = 0
 ) -> tuple[list[ns.FileInfo], str | None]:
     """What the folder has, by name; with ``limit`` a page of it, behind the name ``after``, and the
     name to go on behind if there is more. In the root and the recycle bin a caller sees only what
-    is theirs. Refuses (kNotSupported) to list a large folder at once."""
+    is theirs; None sees all. Refuses (kNotSupported) to list a large folder at once."""
     try:
         found = tree.find(txn, path, caller)
     except RefusalError as refusal:
@@ -165,7 +165,7 @@ def listing(
         if limit
         else (tree.children(txn, found.info.id), None)
     )
-    entries = [info for info in records if not shared or caller.may_use(info.owner)]
+    entries = [info for info in records if not (shared and caller) or caller.may_use(info.owner)]
     for info in entries:
         if info.fileType == ns.INODE_PAGEFILE:
             info.allocatedBytes = sum(tree.allocated(txn, info.id).values())

@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""The results of each volume's scheduled backups and replications (decision 76)."""
+"""The results of the backups and replications of volumes and file systems (decision 76)."""
 
 from gateway.health.condition import BACKUP, REPLICA
 from gateway.mds.store import Space, Transaction, parse, put_record, u64
 from gateway.mds.store.refusal import RefusalError
+from gateway.mds.volumes import tree
 from gateway.mds.volumes.tree import Found
 from gateway.proto import conditions_pb2 as co
 from gateway.proto import nameserver2_pb2 as ns
@@ -12,6 +13,16 @@ JOBS_MAX = 16
 """For one volume."""
 TARGET_MAX = 1024
 ERROR_MAX = 300
+
+
+def is_file_system(path: str) -> bool:
+    """The jobs of a file system belong to its directory."""
+    return path.rpartition("/")[0] == "/filesystems"
+
+
+def find(txn: Transaction, path: str) -> Found:
+    """Ignores owners: a backup that is refused for its owner must be able to say so."""
+    return (tree.find if is_file_system(path) else tree.find_open_to_io)(txn, path, None)
 
 
 def of_file(txn: Transaction, file_id: int) -> list[co.JobRecord]:
@@ -45,8 +56,10 @@ def record(txn: Transaction, found: Found, request: co.RecordJobRequest, now_s: 
     before = [job.SerializeToString() for job in jobs]
     job = next((job for job in jobs if (job.kind, job.target) == (kind, target)), None)
     if job is None:
-        if not request.max_age_s:
+        if not request.max_age_s and not (kind == BACKUP and request.HasField("error")):
             return
+        if len(jobs) >= JOBS_MAX and (unscheduled := [one for one in jobs if not one.max_age_s]):
+            jobs.remove(unscheduled[0])
         if len(jobs) >= JOBS_MAX:
             raise RefusalError(
                 ns.kParaError,
@@ -61,6 +74,8 @@ def record(txn: Transaction, found: Found, request: co.RecordJobRequest, now_s: 
     elif request.HasField("took_s"):
         job.last_success_s = max(1, now_s - request.took_s)
         job.ClearField("error")
+        if not job.max_age_s:
+            jobs.remove(job)
     if [job.SerializeToString() for job in jobs] != before:
         _put(txn, found.info.id, jobs)
 

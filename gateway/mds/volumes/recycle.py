@@ -59,6 +59,7 @@ def delete_path(
         if tree.entries(txn, found.info.id):
             raise RefusalError(ns.kDirNotEmpty, f"the directory {found.path} is not empty")
         tree.remove(txn, found.info)
+        jobs.forget(txn, found.info.id)
         if attributes.drop_some(txn, found.info.id):
             txn.put(Space.PURGES, u64(found.info.id), DIRECTORY)
             return True

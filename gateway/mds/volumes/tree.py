@@ -371,7 +371,7 @@ def find_readable(txn: Transaction, path: str, caller: Caller | None) -> Found:
     return found
 
 
-def find_open_to_io(txn: Transaction, path: str, caller: Caller) -> Found:
+def find_open_to_io(txn: Transaction, path: str, caller: Caller | None) -> Found:
     """As find_volume; refuses a volume in the recycle bin (kFileUnderDeleting)."""
     return _not_deleted(find_volume(txn, path, caller))
 

@@ -38,7 +38,7 @@ TABLE = {
         CreateLogin GetLogin ListLogins RevokeLogin WebServers FindVolumes GetConditions
         GetPassword SetPassword RemovePassword ListClients""",
     "admin gateway writer reader": """
-        OpenFile RefreshSession WatchFile CloseFile UpdateLink AuthorizeIo""",
+        OpenFile RefreshSession WatchFile CloseFile UpdateLink AuthorizeIo NoteBackupTarget""",
     "admin gateway writer": """
         CreateFile DeleteFile RecoverFile RenameFile ExtendFile DeAllocateSegment IncreaseFileEpoch
         CreateSnapShot DeleteSnapShot ProtectSnapShot UnprotectSnapShot ScheduleSnapshots CloneFile
