@@ -70,7 +70,8 @@ class _Contents:
     def _check_whole(self) -> None:
         """Refuses a disk that consists of several files."""
         disks = set(map(_path, self._disks))
-        if any(role.is_split for path, role in self._family.roles.items() if path in disks):
+        roles = {disk: role for disk in disks if (role := self._family.role(disk))}
+        if any(role.is_split for role in roles.values()):
             raise parallels.split_refusal()
         current = {one for disk in disks for one in self._family.current(disk)}
         if current != disks:
@@ -80,6 +81,9 @@ class _Contents:
                 "extents",
                 f"unpack the whole archive, and import {names} with --allow-backing-file",
             )
+        for disk, role in roles.items():
+            if role.parent:
+                raise parallels.packed_refusal(disk, role.parent)
         heads = {str(path.relative_to("/")): head for path, head in self._heads.items()}
         for disk in sorted(disks or self._heads):
             if found := parts.find(str(disk.relative_to("/")), heads, heads.__getitem__):

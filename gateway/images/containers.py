@@ -26,8 +26,8 @@ _PLAIN_PARENTS = {"vhd": FIXED_VHD, "parallels": RAW}
 
 
 def _links(file: File, disk_format: str) -> Links:
-    if disk_format == "parallels" and (role := family.around(file.path).roles.get(file.path)):
-        parents = (role.parent,) if role.parent else ()
+    if disk_format == "parallels" and (role := family.around(file.path).role(file.path)):
+        parents = (role.parent.name,) if role.parent else ()
         return Links(has_parent=bool(parents), parent_names=parents)
     found = family.links_of(file, disk_format)
     if disk_format == "bochs" and found.has_parent:

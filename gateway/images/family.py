@@ -49,7 +49,7 @@ class Family:
         """`real` gives one path for all spellings of a file, and None if it does not exist."""
         self._real = real
         self.links: dict[Path, Links] = {}
-        self.roles: dict[Path, parallels.Role] = {}
+        self._roles: dict[Path, parallels.Role] = {}
         self.unreadable: dict[Path, OSError | ImageError] = {}
         self._by_real: dict[Path | None, Path] = {}
         self._by_name: dict[tuple[Path, str], set[Path]] = defaultdict(set)
@@ -67,13 +67,19 @@ class Family:
         try:
             with opener() as file:
                 if path.name == parallels.DESCRIPTOR:
-                    found = parallels.roles(file).items()
-                    self.roles |= {path.parent / name: role for name, role in found}
+                    self._roles |= parallels.roles(file)
                 elif formats.suffix_of(plain) != formats.RAW:  # a guest can write any header
                     head = compression.unpacked(file) if formats.has_disk_suffix(plain) else file
                     self.links[path] = links_of(head, kind_of(head))
         except (OSError, ImageError) as error:
             self.unreadable[path] = error
+
+    def role(self, path: Path) -> parallels.Role | None:
+        """What a Parallels descriptor states about a file, which may have been compressed since."""
+        for one in (path, self._real(path) or path) if self._roles else ():
+            if role := self._roles.get(one.parent / formats.split_compression(one.name)[0]):
+                return role
+        return None
 
     def find(self, referrer: Path, name: str) -> Path | None:
         """The file that an image names. After a copy from another system, it is next to it."""
@@ -92,8 +98,8 @@ class Family:
 
     def parents(self, child: Path, links: Links) -> list[Path]:
         """The candidates. One that is named exactly counts even if it has changed since."""
-        if (role := self.roles.get(child)) and role.parent:
-            return [child.parent / role.parent]
+        if (role := self.role(child)) and role.parent:
+            return [role.parent]
         exact = [path for name in links.parent_names if (path := self._exact(child, name))]
         exact = [path for path in exact if path != child][:1]
         alike = [path for name in links.parent_names for path in self._alike(child, name)]
@@ -119,8 +125,8 @@ class Family:
 
     def current(self, path: Path) -> list[Path]:
         """The files that build on this one, and on which no other builds. Or the file itself."""
-        if role := self.roles.get(path):
-            return [path.parent / role.top]
+        if role := self.role(path):
+            return [role.top or path]
         seen, waiting = {path}, [path]
         while waiting:
             new = self._dependants.get(waiting.pop(), set()) - seen
@@ -145,8 +151,6 @@ def around(image: Path) -> Family:
         for path in _files(folder):
             cancellation.check()
             family.add(path, functools.partial(opened, path))
-    if role := family.roles.get(image.resolve()):
-        family.roles[image] = role
     return family
 
 

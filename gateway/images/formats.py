@@ -97,6 +97,10 @@ _SIGNATURES = {
     "an HTML page": rb"(?i)(\xef\xbb\xbf)?\s*<(!doctype html|html)",
     "an XML document, such as an OVF descriptor": rb"(\xef\xbb\xbf)?\s*<(\?xml|(ovf:)?Envelope)",
 }
+_TRAILERS = {
+    "an encrypted DMG image": rb"cdsaencr\Z",
+    "the last part of a split zip archive": rb"PK\x05\x06(?!\0\0).{18}\Z",
+}
 
 
 @dataclass(frozen=True)
@@ -184,6 +188,4 @@ def by_tail(tail: bytes, size: int) -> str | None:
         [segments] = struct.unpack_from(">I", tail, 60)
         if end and 0 <= size - SECTOR - end < 1 << 20:
             return "dmg" if segments <= 1 else "one part of a split DMG image"
-    if tail.endswith(b"cdsaencr"):
-        return "an encrypted DMG image"
-    return None
+    return next((kind for kind, end in _TRAILERS.items() if re.search(end, tail, re.DOTALL)), None)

@@ -18,9 +18,11 @@ _NAMES_MAX = 8
 def check(image: Path) -> None:
     """Raises ImageError, and names the files to import instead."""
     files = family.around(image)
-    if (role := files.roles.get(image)) and role.is_split:
+    if (role := files.role(image)) and role.is_split:
         raise parallels.split_refusal()
     _check_current(image, files)
+    if role and role.parent and formats.split_compression(image.name)[1]:
+        raise parallels.packed_refusal(image, role.parent)
     for path in dict.fromkeys([image, image.resolve()]):
         _check_unsplit(path, files)
     _check_unreadable(image, files)
@@ -62,7 +64,7 @@ def _check_unsplit(image: Path, files: family.Family) -> None:
     if not found.is_complete:
         advice = "a part is missing: get all parts, and join them with `cat`"
     elif formats.suffix_of(found.names[0]) == "z01":
-        advice = f"run `zip -s 0 {_shown(paths[-1:], '')} --out whole.zip`, and import that file"
+        advice = f"unpack {_shown(paths[-1:], '')} with 7-Zip, and import the disk in it"
     else:
         advice = f"run `cat {_shown(paths, ' ')} | copygate import - VOLUME`"
     others = [path for path in paths if path != image]

@@ -5,7 +5,7 @@ A snapshot's file looks like a complete image. Only the descriptor beside it sho
 """
 
 from dataclasses import dataclass
-from pathlib import PurePath
+from pathlib import Path, PurePath
 from xml.etree import ElementTree
 
 from gateway.images.blocks import Block, Table
@@ -22,14 +22,14 @@ _NO_GUID = "{00000000-0000-0000-0000-000000000000}"
 class Role:
     """The place of a file in its disk."""
 
-    parent: str | None
-    top: str
-    """The file with the current state."""
+    parent: Path | None
+    top: Path | None
+    """The file with the current state, unless it is this one."""
     is_split: bool
 
 
-def roles(descriptor: File) -> dict[str, Role]:
-    """By file name."""
+def roles(descriptor: File) -> dict[Path, Role]:
+    """Of the files that a descriptor lists."""
     try:
         root = ElementTree.fromstring(descriptor.peek(1 << 20))  # noqa: S314 - expat limits entities
     except ElementTree.ParseError, LookupError, ValueError:
@@ -40,16 +40,17 @@ def roles(descriptor: File) -> dict[str, Role]:
 
     parents = {text(s, "GUID").lower(): text(s, "ParentGUID").lower() for s in root.iter("Shot")}
     top = text(root, ".//TopGUID").lower() or _DEFAULT_TOP
+    folder = descriptor.path.parent
     storages, found = list(root.iter("Storage")), {}
     for storage in storages:
         names = {
-            text(image, "GUID").lower(): PurePath(text(image, "File")).name
+            text(image, "GUID").lower(): folder / PurePath(text(image, "File")).name
             for image in storage.iter("Image")
         }
         for guid, name in names.items():
             above = parents.get(guid) or _NO_GUID
-            parent = None if above == _NO_GUID else names.get(above, above)
-            found[name] = Role(parent, names.get(top, name), len(storages) > 1)
+            parent = None if above == _NO_GUID else names.get(above, folder / above)
+            found[name] = Role(parent, None if guid == top else names.get(top), len(storages) > 1)
     return found
 
 
@@ -58,6 +59,14 @@ def split_refusal() -> ImageError:
     return ImageError(
         f"the image is one part of a split Parallels disk, which {DESCRIPTOR} lists",
         hint="join the parts with `prl_disk_tool convert --merge` first",
+    )
+
+
+def packed_refusal(snapshot: Path, parent: Path) -> ImageError:
+    """Once it is unpacked to a temporary file, nothing links a snapshot to its parent."""
+    return ImageError(
+        f"{snapshot.name} is a Parallels snapshot, which holds only the changes to {parent.name}",
+        hint="unpack all files of the disk, and import it with --allow-backing-file",
     )
 
 

@@ -40,6 +40,9 @@ class Parts:
 def find(name: str, names: Collection[str], head: Callable[[str], File]) -> Parts | None:
     """The parts among `names`, if `name` is one. `head` gives the unpacked start of a file."""
     for series in _series(name, names):
+        _add_unnumbered(series, names, head)
+        if name not in series.values():
+            continue
         order = sorted(series)
         ordered = [series[number] for number in order]
         if len(ordered) == 1:
@@ -49,6 +52,17 @@ def find(name: str, names: Collection[str], head: Callable[[str], File]) -> Part
             begins = order[0] == 0 or (order[0] == 1 and not ordered[0].lower().endswith("ab"))
             return Parts(ordered, begins and order[-1] - order[0] == len(order) - 1)
     return None
+
+
+def _add_unnumbered(
+    series: dict[int, str], names: Collection[str], head: Callable[[str], File]
+) -> None:
+    """disk.img can continue in disk.img.1. Usually it is the joined file, or another copy."""
+    first = series.get(1, "").rpartition(".")[0]
+    if 0 in series or first not in names:
+        return
+    if _is_start(head(first)) and not _is_start(head(series[1])):
+        series[0] = first
 
 
 def _is_start(file: File) -> bool:
@@ -80,6 +94,8 @@ def _series(name: str, names: Collection[str]) -> Iterator[dict[int, str]]:
             # GNU split continues 89 with 9000.
             shift = {count: 8910 for count in counters if "89" in counters and int(count) >= 9000}
             yield {int(count) - shift.get(count, 0): one for count, one in counters.items()}
+    if counters := dict(_counters(names, f"{name}.", "[0-9]{1,3}", "")):
+        yield {int(count): one for count, one in counters.items()}
     for end in [len(name), *(at for at, char in enumerate(name) if char == ".")]:
         for width in range(min(end, 5), 1, -1):
             series = _lettered(names, name[: end - width], width, name[end:])

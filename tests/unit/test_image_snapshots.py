@@ -121,6 +121,28 @@ def test_extent_names_the_descriptor_of_the_current_disk(tmp_path):
     assert "disk.vmdk" in refusal(flat).hint
 
 
+def test_parallels_snapshot_is_never_read_without_its_parent(tmp_path):
+    _, middle, top = machine("parallels", tmp_path)
+    (link := tmp_path / "elsewhere" / "link").parent.mkdir()
+    link.symlink_to(top)
+    assert holds(link, LATEST, allow_backing=True)
+    descriptor = tmp_path / "DiskDescriptor.xml"
+    archive = tar(*((path.name, path.read_bytes()) for path in (top, descriptor)))
+    packed = write(Path(f"{top}.zst"), pipe_through(top.read_bytes(), "zstd"))
+    for image in (archive, packed):
+        assert middle.name in refusal(image, allow_backing=True).message
+    descriptor.write_text(descriptor.read_text().replace("</Storage>", "</Storage><Storage/>"))
+    assert "split" in refusal(top, allow_backing=True).message
+
+
+def test_discarded_block_of_a_checkpoint_hides_the_parent(tmp_path):
+    top = snapshots.avhdx(convert(DISK, tmp_path / "a", *VHDX), DISK, 4096, 1)
+    content = bytearray(top.read_bytes())
+    assert content[2 * MIB] == 7, "the block table starts here"
+    content[2 * MIB + 8 * 5] = 2
+    assert holds(write(top, content), MIDDLE[: 5 * MIB] + bytes(MIB), allow_backing=True)
+
+
 def test_neighbours_of_other_disks_are_ignored(tmp_path):
     (other := tmp_path / "other").mkdir()
     machine("vhdx", tmp_path)
@@ -199,6 +221,16 @@ def test_parts_are_recognised_in_order(names):
 def test_other_names_are_not_parts(names):
     names = names.split()
     assert parts.find(names[0], names, lambda name: Head(PART, Path(name))) is None
+
+
+def test_first_part_can_lack_a_number():
+    names, start = ["a.img", "a.img.1", "a.img.2"], PART[:510] + b"\x55\xaa"
+
+    def found(name, starts):
+        return parts.find(name, names, lambda n: Head(start if n in starts else PART, Path(n)))
+
+    assert [found(name, names[:1]).names for name in names] == [names] * 3
+    assert found("a.img", names[:2]) is None, "it is the joined file"
 
 
 @pytest.mark.parametrize("program", ["cat", "gzip"])

@@ -14,6 +14,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from support import images
 from support.image_reading import DISK, holds, read, tar, zipped
+from support.image_snapshots import make_4kn
 from support.images import MIB, convert, pipe_through, write
 from support.tools import run, same
 
@@ -314,6 +315,7 @@ def test_other_formats_are_refused_by_name_unless_raw_is_forced(head, name):
         (b"\0ntfsclone-image", b"", "ntfsclone"),
         (b"rbd image v2\n", b"", "RBD"),
         (b"", b"cdsaencr", "encrypted DMG"),
+        (b"", b"PK\5\6\2".ljust(22, b"\0"), "split zip"),
     ],
 )
 def test_unreadable_container_is_refused_in_any_wrapping(head, tail, name, tmp_path):
@@ -345,6 +347,8 @@ def test_vhdx_with_a_log_to_replay_gets_a_remedy_that_works(tmp_path):
         with pytest.raises(ImageError, match="log that must be replayed") as refused:
             read(source)
         assert "qemu-img check -r all" in refused.value.hint
+    with pytest.raises(ImageError, match="log that must be replayed"):
+        read(make_4kn(write(tmp_path / "4kn", data)))
     run("qemu-img", "check", "-r", "all", path)
     assert holds(path)
 
