@@ -37,12 +37,7 @@ static int create_client(const struct nbd_options *options, enum cg_client_mode 
         .error_size = sizeof(error),
     };
     int r = cg_client_create_as_given(&client_options, out);
-    if (r == -EINVAL) {
-        nbd_log_error(
-            "invalid mds=%s: use HOST:PORT[,HOST:PORT...], for example mds=127.0.0.1:6700 "
-            "or mds=[::1]:6700; host names must resolve",
-            options->client.mds);
-    } else if (r < 0) {
+    if (r < 0) {
         nbd_log_error("cannot start the IO core: %s", error);
     }
     return r < 0 ? -1 : 0;

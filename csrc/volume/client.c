@@ -32,15 +32,22 @@ static void log_line(void *context, enum cg_log_level level, const char *line) {
     target->log(target->context, (int)level, line);
 }
 
-static int check_options(const struct cg_client_options *options) {
-    const char *owner = options->owner;
-    bool known_mode =
-        options->mode == CG_CLIENT_OWN_THREAD || options->mode == CG_CLIENT_FOREIGN_LOOP;
-    if (!known_mode || options->mds == NULL || options->mds[0] == '\0' ||
-        (owner != NULL && (owner[0] == '\0' || strlen(owner) > OWNER_LENGTH_MAX))) {
-        return -EINVAL;
+// Returns what is wrong, or NULL.
+static const char *check_options(const struct cg_client_options *options) {
+    if (options->mode != CG_CLIENT_OWN_THREAD && options->mode != CG_CLIENT_FOREIGN_LOOP) {
+        return "the client's mode is invalid";
     }
-    return 0;
+    if (options->mds == NULL || options->mds[0] == '\0') {
+        return "the list of metadata servers is empty: set mds to HOST:PORT, or omit it";
+    }
+    if (options->owner != NULL && options->owner[0] == '\0') {
+        return "the owner is empty: set owner to the volume's owner, or omit it to use "
+               "`" OWNER_DEFAULT "`";
+    }
+    if (options->owner != NULL && strlen(options->owner) > OWNER_LENGTH_MAX) {
+        return "the owner's name is too long";
+    }
+    return NULL;
 }
 
 static int take_reactor(struct cg_client *client, const struct cg_home *home) {
@@ -76,7 +83,7 @@ static int start(struct cg_client *client, const struct cg_client_options *optio
     }
     if (error != 0) {
         give_reactor(client);
-        return error == -EHOSTUNREACH || error == -ENAMETOOLONG ? -EINVAL : error;
+        return error;
     }
     if (options->mode == CG_CLIENT_FOREIGN_LOOP) {
         client->async_may_complete = true;
@@ -136,14 +143,32 @@ static int copy_options(const struct cg_client_options *given, struct cg_client_
     return 0;
 }
 
+// For an error of cg_mds_create(). NULL: the list of servers is not its cause.
+static const char *advice_on_servers(int error) {
+    _Static_assert(CG_MDS_SERVERS_MAX == 8, "the advice states the limit");
+    switch (error) {
+    case -EINVAL:
+        return "use HOST:PORT[,HOST:PORT...], for example mds=127.0.0.1:6700 or mds=[::1]:6700";
+    case -EHOSTUNREACH:
+        return "no host name resolves";
+    case -ENAMETOOLONG:
+        return "a host name or socket path is too long";
+    case -E2BIG:
+        return "list at most 8 servers";
+    default:
+        return NULL;
+    }
+}
+
 static int create(const struct cg_client_options *given, const struct cg_home *home,
                   struct cg_client **out) {
     struct cg_client_options options;
     if (copy_options(given, &options) != 0) {
         return -EINVAL;
     }
-    if (check_options(&options) != 0) {
-        return fail(&options, -EINVAL, "the client's mode, mds or owner is missing or invalid");
+    const char *problem = check_options(&options);
+    if (problem != NULL) {
+        return fail(&options, -EINVAL, problem);
     }
     struct cg_identity *identity;
     char reason[CG_IDENTITY_ERROR_SIZE];
@@ -158,15 +183,13 @@ static int create(const struct cg_client_options *given, const struct cg_home *h
         return 0;
     }
     cg_identity_close(identity);
-    if (error == -EINVAL) {
-        snprintf(
-            reason, sizeof(reason),
-            "invalid metadata servers %s: use HOST:PORT[,HOST:PORT...]; host names must resolve",
-            options.mds);
-    } else {
+    const char *advice = advice_on_servers(error);
+    if (advice == NULL) {
         snprintf(reason, sizeof(reason), "cannot create the client: %s", strerror(-error));
+        return fail(&options, error, reason);
     }
-    return fail(&options, error, reason);
+    snprintf(reason, sizeof(reason), "invalid metadata servers %.200s: %s", options.mds, advice);
+    return fail(&options, -EINVAL, reason);
 }
 
 static bool copy_text(const char *text, char **out) {

@@ -163,16 +163,16 @@ def check_user(name: str, option: str) -> str:
 
 def check_secret(secret: bytes, option: str) -> bytes:
     """Checks a CHAP secret; the message does not repeat it."""
+    if any(not 0x21 <= byte <= 0x7E for byte in secret):
+        raise InvalidArgumentError(
+            f"the secret of {option} contains a space, control or non-ASCII character",
+            hint="use printable ASCII characters; initiators differ in how they encode others",
+        )
     if not SECRET_MIN <= len(secret) <= SECRET_MAX:
         raise InvalidArgumentError(
             f"the secret of {option} has {len(secret)} characters",
             hint=f"use {SECRET_MIN} to {SECRET_MAX} characters; shorter secrets can be guessed "
             "from captured traffic, and Windows rejects longer ones",
-        )
-    if any(not 0x21 <= byte <= 0x7E for byte in secret):
-        raise InvalidArgumentError(
-            f"the secret of {option} contains a space, control or non-ASCII character",
-            hint="use printable ASCII characters; initiators differ in how they encode others",
         )
     return secret
 

@@ -77,6 +77,8 @@ cdef extern from "frontends/nbd/host.h" nogil:
         const char *clients_file
         bint relayed
         bint allow_remote
+        char *error
+        size_t error_size
 
     int cg_nbd_start(const nbd_server_options *options, const cg_home *home,
                      const nbd_legacy *legacy, cg_nbd_host **out)
@@ -161,6 +163,10 @@ cdef class Server:
             options.identity = texts[5]
         if texts[6] is not None:
             options.clients_file = texts[6]
+        cdef char reason[512]
+        reason[0] = 0
+        options.error = reason
+        options.error_size = sizeof(reason)
         options.relayed = relayed
         options.allow_remote = allow_remote
         options.read_only = read_only
@@ -187,12 +193,8 @@ cdef class Server:
             result = cg_nbd_start(&options, place, inherited, &self._host)
         if result != 0:
             self._host = NULL
-            if result == -_errno.EINVAL:
-                raise errors.ConfigError(
-                    "invalid list of metadata servers",
-                    context={"mds": mds},
-                    hint="use HOST:PORT[,HOST:PORT...]",
-                )
+            if reason[0] != 0 and result in (-_errno.EINVAL, -_errno.ENOKEY, -_errno.ENOPROTOOPT):
+                raise errors.ConfigError(reason.decode("utf-8", "replace"))
             raise errors.CopygateError(f"cannot serve NBD: {os.strerror(-result)}")
         self._home = home
 

@@ -136,6 +136,13 @@ def test_bad_arguments_are_refused_before_anything_is_sent(client: core.Client) 
     """Each with its own message."""
     with pytest.raises(errors.ConfigError, match="nonsense"):
         core.Client("nonsense")
+    for mds, owner, cause in (
+        ("127.0.0.1:1", "x" * 300, "owner's name is too long"),
+        (",".join(["127.0.0.1:1"] * 9), "x", "at most 8"),
+        ("unix:/" + "x" * 120, "x", "too long"),
+    ):
+        with pytest.raises(errors.ConfigError, match=cause):
+            core.Client(mds, owner=owner)
     with pytest.raises(errors.InvalidArgumentError, match="log_level"):
         core.Client("127.0.0.1:6700", log_level="loud")
     with pytest.raises(errors.InvalidArgumentError, match="path"):

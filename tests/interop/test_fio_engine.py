@@ -182,6 +182,15 @@ def test_an_interrupted_job_gives_its_volume_back(disk):
 
 
 @pytest.mark.shared_stack
+def test_fill_device_writes_to_the_end_of_the_volume(stack):
+    stack.create_volume("disk", "4M")
+    loads = {"": 4, "--offset=1M": 3, "--size=1G": 4, "--size=2M": 2, "--size=50%": 2}
+    words = [word for load in loads for word in ("--name=job", *load.split())]
+    found = jobs(stack, "--stonewall", "--rw=write", "--bs=1M", "--fill_device=1", *words)
+    assert [job["write"]["total_ios"] for job in found] == list(loads.values())
+
+
+@pytest.mark.shared_stack
 def test_trim_zeroes_its_range_only(disk):
     jobs(disk, "--name=job", "--rw=write", "--bs=1M", "--size=3M", "--buffer_pattern=0x55")
     jobs(disk, "--name=job", "--rw=trim", "--bs=64k", "--offset=1M", "--size=1M", "--iodepth=4")
@@ -239,6 +248,7 @@ def test_an_iscsi_host_keeps_its_volume_unless_the_job_takes_it_over(disk):
         ("absent", "", "no volume /absent"),
         ("disk", "--size=129M", "beyond the end"),
         ("disk", "--offset=100M --size=64M", "beyond the end"),
+        ("disk", "--filesize=129M", "reduce filesize="),
         ("disk", "--numjobs=2", "set shared=1"),
         ("disk", "--numjobs=2 --take_over=1", "set shared=1"),
         ("disk", "--shared=1 --take_over=1", "excludes"),

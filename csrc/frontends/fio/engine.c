@@ -177,6 +177,11 @@ static int engine_setup(struct thread_data *td) {
     }
     td->files[0]->real_file_size = info.size;
     fio_file_set_size_known(td->files[0]);
+    // fill_device=1 ends at the end of the volume. Without size=, fio has set the largest size.
+    uint64_t offset = min(get_start_offset(td, td->files[0]), info.size);
+    if (td->o.fill_device && td->o.size > info.size - offset) {
+        td->o.size = 0;
+    }
     return 0;
 }
 
@@ -194,7 +199,14 @@ static int engine_init(struct thread_data *td) {
     }
     const struct fio_file *file = td->files[0];
     if (file->file_offset + file->io_size > file->real_file_size) {
-        return fail(td, EINVAL, "offset= and size= reach beyond the end of the volume");
+        char error[256];
+        snprintf(error, sizeof(error),
+                 "%" PRIu64 " bytes at offset %" PRIu64 " reach beyond the end of the volume, "
+                 "which has %" PRIu64 " bytes; reduce %s%s",
+                 file->io_size, file->file_offset, file->real_file_size,
+                 td->o.file_size_low != 0 ? "filesize=" : "size=",
+                 file->file_offset != 0 ? " or the offset" : "");
+        return fail(td, EINVAL, error);
     }
     struct job *job = calloc(1, sizeof(*job) + td->o.iodepth * sizeof(struct request));
     struct io_u **events = calloc(td->o.iodepth, sizeof(*events));

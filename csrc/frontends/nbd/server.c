@@ -281,6 +281,8 @@ static int create_client(struct nbd_server *server, const struct nbd_server_opti
         .owner = options->owner,
         .root_password = options->root_password,
         .identity = options->identity,
+        .error = options->error,
+        .error_size = options->error_size,
     };
     return cg_client_create_at(&client_options, home, &server->client);
 }

@@ -50,6 +50,8 @@ struct nbd_server_options {
     const char *clients_file; // keeps the record of clients.h across restarts; NULL: nothing does
     bool relayed;             // all connections come from the TLS relay
     bool allow_remote;        // admit every peer, and not only those of frontends/access.h
+    char *error;              // as cg_client_options; used only during the start
+    size_t error_size;
 };
 
 // ---- Passing everything on to a successor, a newer version of the program

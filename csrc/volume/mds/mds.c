@@ -77,8 +77,11 @@ static int add_server(struct cg_mds *mds, const char *text, bool *resolved) {
     if (error != 0 && !is_name) {
         return error;
     }
-    if (mds->count == CG_MDS_SERVERS_MAX || has_port_zero(text)) {
+    if (has_port_zero(text)) {
         return -EINVAL;
+    }
+    if (mds->count == CG_MDS_SERVERS_MAX) {
+        return -E2BIG;
     }
     if (is_name && cg_endpoint_parse(text, &endpoint) != 0) {
         cg_log(CG_LOG_WARNING, "cannot resolve the host name of the metadata server %s", text);

@@ -70,7 +70,8 @@ struct cg_mds {
 };
 
 // Parses "host:port,host:port". Blocks while it looks up host names. Returns 0, -EINVAL,
-// -EHOSTUNREACH if no name resolves, -ENOMEM or -EMFILE.
+// -EHOSTUNREACH if no name resolves, -E2BIG for too many servers, -ENAMETOOLONG, -ENOMEM or
+// -EMFILE.
 int cg_mds_create(struct cg_mds *mds, struct cg_reactor *reactor, const char *servers,
                   const char *owner, const char *root_password, struct cg_identity *identity);
 void cg_mds_destroy(struct cg_mds *mds);

@@ -127,6 +127,11 @@ def test_a_secret(secret: bytes) -> None:
     assert rules.check_secret(secret, "--chap") == secret
 
 
+def test_accents_in_a_secret_are_not_counted_as_its_length() -> None:
+    with pytest.raises(InvalidArgumentError, match="non-ASCII"):
+        rules.check_secret("déjà12345678901".encode(), "--chap")
+
+
 @pytest.mark.parametrize(
     "secret", [b"", b"12345678901", b"12345678901234567", b"1234567 89012", b"12345678901\xe4"]
 )

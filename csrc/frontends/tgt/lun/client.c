@@ -230,11 +230,9 @@ static int make_core(struct bs_client *client, char *error, size_t error_size) {
     }
     int result = cg_client_create_as_given(&options, &client->core);
     explicit_bzero(password, sizeof(password));
-    if (result == -EINVAL) {
-        snprintf(error, error_size,
-                 "invalid mds=%s or owner=%s: mds must be HOST:PORT, or several separated by |; "
-                 "host names must resolve",
-                 client->mds, client->owner);
+    if (result == -EINVAL && strstr(error, "[,HOST:PORT") != NULL) { // tgtd splits at commas
+        snprintf(error, error_size, "invalid mds=%s: use HOST:PORT, or several separated by |",
+                 client->mds);
     }
     return result;
 }
