@@ -49,6 +49,8 @@ class Volume:
     """It is the incomplete copy of a volume that is being moved."""
     may_be_torn: bool = False
     """Of a snapshot, as in Snapshot."""
+    is_pending: bool = False
+    """Of a snapshot, as in Snapshot."""
     limits: tuple[ns.ThrottleParams, ...] = field(default=(), hash=False)
     inherited_limits: int = 0
     """As FileInfo.inheritedLimits."""
@@ -110,6 +112,7 @@ class Volume:
             rewrite_source=info.rewrite.source,
             block_size=info.logicalBlockSize,
             may_be_torn=info.mayBeTorn,
+            is_pending=info.pending,
         )
 
 

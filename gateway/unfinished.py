@@ -4,6 +4,9 @@
 The MDS and its clients share these functions. See docs/internals/decisions/0064-unfinished.md.
 """
 
+import re
+import secrets
+
 from gateway import held
 from gateway.proto import moves_pb2 as mv
 from gateway.proto import nameserver2_pb2 as ns
@@ -17,6 +20,7 @@ PART = ".part-"
 """In the name of a snapshot with which a transfer records its progress."""
 REPLICAS = "/replicas"
 """The directory of the volumes that transfers from other clusters overwrite."""
+_TEMPORARY = re.compile(r"export-tmp-[0-9a-f]{12}")
 
 
 def mark_of(info: ns.FileInfo) -> ns.Unfinished | None:
@@ -73,6 +77,16 @@ def is_progress_snapshot(path: str) -> bool:
     """Whether a transfer has taken this snapshot of a replica halfway."""
     name = path.rpartition("@")[2]
     return path.startswith(f"{REPLICAS}/") and name.startswith("replica-") and PART in name
+
+
+def temporary_name() -> str:
+    """A new name for a snapshot that the MDS deletes when its reader has gone."""
+    return f"export-tmp-{secrets.token_hex(6)}"
+
+
+def is_temporary(name: str) -> bool:
+    """Whether a snapshot has its name from `temporary_name`."""
+    return bool(_TEMPORARY.fullmatch(name))
 
 
 def explain_rewrite(path: str, info: ns.FileInfo) -> str:

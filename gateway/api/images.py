@@ -35,7 +35,7 @@ from gateway.volumes.writing import open_for_writing, refuse_in_use, refuse_read
 lazy from gateway import core
 lazy from gateway.backup.layout import union
 lazy from gateway.backup.operations import volume_pools
-lazy from gateway.images.export import export_volume
+lazy from gateway.images.export import Export
 lazy from gateway.images.source import check_source, open_source
 lazy from gateway.records import Volume
 
@@ -149,7 +149,10 @@ class Images:
         the file name, or raw. An existing file or device requires `overwrite`. A file appears or is
         replaced only when the image is complete. A file object is flushed and stays open.
 
-        The volume can change while it is read. Export a snapshot for a point-in-time image.
+        The image is one state of the volume, read from a temporary snapshot. Where none can be
+        taken, raises BusyError if the volume has a writer or changes during the copy. Raises
+        InvalidArgumentError before copying if the format cannot express the disk's sector size, or
+        if a "vhd-fixed" would not be whole MiB.
 
         With `skip_damaged`, lost and damaged data does not raise an error. Its ranges become zeros
         and are listed in the result's `lost`. An outage still raises an error.
@@ -162,10 +165,8 @@ class Images:
             chosen = target.choose_format(file, wanted, monitor)
             target.check_target(file, overwrite=overwrite)
             began = time.monotonic()
-            size, data_bytes, lost = export_volume(
-                self._session, path, file, chosen, monitor,
-                overwrite=overwrite, skip_damaged=skip_damaged, threads=threads,
-            )  # fmt: skip
+            export = Export(self._session, file, chosen, monitor, overwrite, skip_damaged, threads)
+            size, data_bytes, lost = export.run(path)
         return ImageCopy(
             path, name, chosen.disk, size, data_bytes, _since(began),
             compression=chosen.compression, lost=tuple(LostRange(*one) for one in union(lost)),

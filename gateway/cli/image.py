@@ -98,8 +98,8 @@ def export_image(
     IMAGE is a file, block device or pipe, or - for standard output. A suffix of .gz, .xz, .zst or
     .bz2 compresses the image.
 
-    Holes are preserved. The volume can stay in use, but it may then change while it is read. For a
-    point-in-time image, create a snapshot and export VOLUME@NAME.
+    Holes are preserved. The volume can stay in use: the image is read from a temporary snapshot.
+    Where no snapshot can be taken, the volume must have no writer until the export ends.
     """
     piped = is_standard_output(image)
     if piped and app.json:

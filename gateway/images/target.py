@@ -3,9 +3,11 @@
 
 import contextlib
 import errno
+import fcntl
 import os
 import shutil
 import stat
+import sys
 import tempfile
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -14,17 +16,19 @@ from typing import IO
 from gateway import filestat, private_files
 from gateway.base.progress import Monitor
 from gateway.errors import BusyError, ExistsError, NoSpaceError, NotFoundError
-from gateway.images import compression, formats, qemu
+from gateway.images import compression, formats, qemu, vhdx
 from gateway.images.disk import CHUNK, data_runs
 from gateway.images.errors import ImageError
 from gateway.images.formats import RAW, SECTOR, Format
 from gateway.images.outputs import Compressed, output_to
 from gateway.images.streams import File, descriptor_of, temporary_space
 from gateway.units import format_size
+lazy from gateway.images.fitting import Layout
 
 type Chunks = Iterable[tuple[int, bytes]]
 
 _READER_POLL_S = 0.05
+_BLKSSZGET = 0x1268
 
 
 def choose_format(image: Path | IO[bytes], wanted: Format | None, monitor: Monitor) -> Format:
@@ -68,32 +72,27 @@ def write_image(
     chunks: Chunks,
     monitor: Monitor,
     *,
-    size: int,
-    data_bytes: int,
+    layout: Layout,
     overwrite: bool,
 ) -> None:
-    """Writes a disk of `size` bytes, after check_target()."""
-    if chosen.disk != RAW and size % SECTOR:
-        padding = -size % SECTOR
-        monitor.notify(f"{chosen.disk} counts in sectors, so {padding} zero bytes are appended")
-        size += padding
+    """Writes a disk, after check_target()."""
     # A VMDK file contains its own name.
     name = formats.split_compression(image.name)[0] if isinstance(image, Path) else "disk.vmdk"
     if not isinstance(image, Path):
-        _write_stream(image, chosen, chunks, monitor, size=size, name=name)
+        _write_stream(image, chosen, chunks, monitor, layout=layout, name=name)
     elif (mode := _mode(image)) is not None and not stat.S_ISREG(mode):
         with _open_special(image, mode, monitor) as file:
-            _write_stream(file, chosen, chunks, monitor, size=size, name=name)
+            _write_stream(file, chosen, chunks, monitor, layout=layout, name=name)
     else:
         path = image.resolve()  # a symbolic link stays
         if not chosen.compression:
-            _check_space(path.parent, data_bytes)
+            _check_space(path.parent, layout.data_bytes)
         with _replacing(path, overwrite=overwrite) as partial:
             if chosen.disk != RAW and not chosen.compression:
-                _write_container(partial, chosen.disk, chunks, size)
+                _write_container(partial, chosen.disk, chunks, layout)
             else:
                 with partial.open("xb", buffering=0) as file:
-                    _write_stream(file, chosen, chunks, monitor, size=size, name=name)
+                    _write_stream(file, chosen, chunks, monitor, layout=layout, name=name)
 
 
 def _mode(path: Path) -> int | None:
@@ -175,7 +174,8 @@ def _sync(path: Path) -> None:
         os.close(descriptor)
 
 
-def _write_container(path: Path, disk_format: str, chunks: Chunks, size: int) -> None:
+def _write_container(path: Path, disk_format: str, chunks: Chunks, layout: Layout) -> None:
+    size = layout.size
     qemu.create(path, disk_format, size)
     with qemu.open_image(path, disk_format, writable=True) as image:
         if image.size != size:
@@ -183,17 +183,20 @@ def _write_container(path: Path, disk_format: str, chunks: Chunks, size: int) ->
         for start, data in chunks:
             for offset, run in data_runs(data + bytes(-len(data) % SECTOR), start):
                 image.write(run, offset)
+    if disk_format == "vhdx" and layout.sector_size != SECTOR:
+        vhdx.enlarge_sectors(path, size, layout.sector_size)
 
 
 def _write_stream(
-    file: IO[bytes], chosen: Format, chunks: Chunks, monitor: Monitor, *, size: int, name: str
+    file: IO[bytes], chosen: Format, chunks: Chunks, monitor: Monitor, *, layout: Layout, name: str
 ) -> None:
     """Writes sequentially. A container is not built in order, so it needs a temporary file."""
+    size = layout.size
     with contextlib.ExitStack() as stack:
         if chosen.disk != RAW:
             with temporary_space() as base, tempfile.TemporaryDirectory(dir=base) as folder:
                 path = Path(folder) / name
-                _write_container(path, chosen.disk, chunks, size)
+                _write_container(path, chosen.disk, chunks, layout)
                 built = File(stack.enter_context(path.open("rb")).fileno(), path)
             size = built.size
             chunks = zip(range(0, size, CHUNK), built.pieces(monitor, "write"), strict=True)
@@ -201,14 +204,22 @@ def _write_stream(
         if chosen.compression:
             output = Compressed(output, compression.compressor(chosen.compression, size))
         else:
-            _check_device_size(file, size)
+            needs_sectors = chosen.disk == RAW and layout.needs_sector_size
+            _check_device(file, size, layout.sector_size if needs_sectors else None)
         output.write_disk(chunks, size)
 
 
-def _check_device_size(file: IO[bytes], needed: int) -> None:
+def _check_device(file: IO[bytes], needed: int, sector_size: int | None) -> None:
     descriptor = descriptor_of(file)
     if descriptor is None or not stat.S_ISBLK(os.fstat(descriptor).st_mode):
         return
+    own_size = int.from_bytes(fcntl.ioctl(descriptor, _BLKSSZGET, bytes(4)), sys.byteorder)
+    if sector_size not in (None, own_size):
+        raise ImageError(
+            f"the disk is partitioned or formatted for {sector_size}-byte sectors, but the device "
+            f"has {own_size}-byte sectors",
+            hint="use another device; to copy the bytes regardless, export to - and pipe into dd",
+        )
     position = os.lseek(descriptor, 0, os.SEEK_CUR)
     available = os.lseek(descriptor, 0, os.SEEK_END) - position
     os.lseek(descriptor, position, os.SEEK_SET)

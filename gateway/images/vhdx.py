@@ -3,6 +3,7 @@
 
 import struct
 from uuid import UUID
+lazy from pathlib import Path
 
 from gateway.images.blocks import Block, Table
 from gateway.images.errors import ImageError, damaged
@@ -22,10 +23,11 @@ _METADATA = UUID("8b7ca206-4790-4b9a-b8fe-575f050f886e")
 _FILE_PARAMETERS = UUID("caa16737-fa36-4d43-b3b6-33f0aa44e76b")
 _DISK_SIZE = UUID("2fa54224-cd1b-4876-b211-5dbed83bf4b8")
 _SECTOR_SIZE = UUID("8141bf1d-a96f-4709-ba47-f233a8faab5f")
+_PHYSICAL_SECTOR_SIZE = UUID("cda348c7-445d-4471-9cc9-e9885251c556")
 _PARENT_LOCATOR = UUID("a8d35f2d-b30b-454d-abf7-d3d84834ab0c")
 _KNOWN = {
     *(_BLOCK_TABLE, _METADATA, _FILE_PARAMETERS, _DISK_SIZE, _SECTOR_SIZE, _PARENT_LOCATOR),
-    UUID("cda348c7-445d-4471-9cc9-e9885251c556"),  # the physical sector size
+    _PHYSICAL_SECTOR_SIZE,
     UUID("beca12ab-b2e6-4523-93ef-c309e000c746"),  # the disk's SCSI identifier
 }
 _NOT_PRESENT, _PRESENT, _PARTLY_PRESENT = 0, 6, 7
@@ -161,3 +163,30 @@ def table(file: File) -> Table:
             elif state != _NOT_PRESENT and has_parent:
                 blocks[first + index] = Block(None)
     return Table(size, block, blocks, sector)
+
+
+def enlarge_sectors(path: Path, size: int, sector: int) -> None:
+    """Changes the sector size of a file that QEMU has written with 512-byte sectors and closed.
+
+    The groups of the block table become larger. No checksum covers the parts that change.
+    """
+    with path.open("r+b") as opened:
+        file = File(opened.fileno(), path)
+        items = _Directory(file)
+        [block] = file.unpack("<I", items[_FILE_PARAMETERS])
+        count, old_group, group = (
+            -(-size // block),
+            (SECTOR << 23) // block,
+            (sector << 23) // block,
+        )
+        old = file.unpack(f"<{count + (count - 1) // old_group}Q", items[_BLOCK_TABLE])
+        new = [0] * len(old)
+        for number in range(count):
+            new[number + number // group] = old[number + number // old_group]
+        for key, data in (
+            (_BLOCK_TABLE, struct.pack(f"<{len(new)}Q", *new)),
+            (_SECTOR_SIZE, struct.pack("<I", sector)),
+            (_PHYSICAL_SECTOR_SIZE, struct.pack("<I", sector)),
+        ):
+            opened.seek(items[key])
+            opened.write(data)

@@ -42,6 +42,7 @@ from gateway.unfinished import (
     RECOVERY,
     RESTORE,
     ROLLBACK,
+    is_temporary,
     operation_of,
     rewrite_of,
     rewrite_remedy,
@@ -308,7 +309,7 @@ class _Gatherer:
             return rewrite_remedy(volume, info)
         source = info.rewrite.source.rpartition("@")[2]
         numbers = {s.name: s.number for s in tree.taken(self._txn, info) if not s.deleting}
-        newest = next(reversed(numbers), "")
+        newest = next((name for name in reversed(numbers) if not is_temporary(name)), "")
         is_damaged = source in numbers and any(
             b.file_id == info.id and b.shown_first <= numbers[source] < b.shown_end < SHOWS_PRESENT
             for b in self._bad

@@ -11,7 +11,7 @@ from gateway.base.streams import parallel
 from gateway.base.timeouts import STORE_TIMEOUT
 from gateway.errors import NoSpaceError, StorageError, UnsupportedError
 from gateway.images.volume import erase
-from gateway.unfinished import ROLLBACK, undo_remedy
+from gateway.unfinished import ROLLBACK, is_temporary, undo_remedy
 from gateway.units import format_size
 from gateway.volume_rules import Operation
 from gateway.volumes import namespace, permission, rewriting, scanning, snapshots, space, usage
@@ -187,7 +187,8 @@ def _alternatives(session: Session, damaged: Snapshot) -> str:
     path, others = damaged.path.rpartition(MARK)[0], "use another snapshot, or restore a backup"
     if not (record := namespace.get(session, path)).rewrite:
         return f"the volume is unchanged; {others}"
-    names = [s.name for s in snapshots.of_volume(session, path) if not s.is_being_deleted]
+    found = snapshots.of_volume(session, path)
+    names = [s.name for s in found if not (s.is_being_deleted or is_temporary(s.name))]
     if record.partial_rollback and names and names[-1] != damaged.name:
         others = undo_remedy(path, names[-1])
     return f"the volume is still a mix of two states; {others}"

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The requests on snapshots that several features make."""
 
+import contextlib
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from uuid import UUID
 
@@ -10,8 +11,17 @@ from gateway.base.progress import Monitor
 from gateway.base.session import Session
 from gateway.client._capabilities import Capability
 from gateway.client._requests import delete_snapshot_request
-from gateway.errors import BusyError, InvalidArgumentError, NotFoundError
+from gateway.errors import (
+    AccessError,
+    BusyError,
+    CopygateError,
+    InvalidArgumentError,
+    NoSpaceError,
+    NotFoundError,
+    UnsupportedError,
+)
 from gateway.records import Snapshot
+from gateway.unfinished import temporary_name
 from gateway.volume_rules import INCONSISTENT
 from gateway.volumes import namespace
 from gateway.volumes.names import MARK, volume_path
@@ -22,6 +32,7 @@ again when the MDS restarts."""
 POLL_S = 0.2
 RETRY_S = 15.0
 """Between attempts to pause several writers. Each attempt delays the writes of those that live."""
+_REFUSALS = (AccessError, BusyError, InvalidArgumentError, NoSpaceError, UnsupportedError)
 
 
 def create(session: Session, name: str) -> Snapshot:
@@ -63,6 +74,25 @@ def await_final(session: Session, snapshot: Snapshot, monitor: Monitor) -> Snaps
         again = partial(find, session, snapshot.path, if_uuid=str(UUID(bytes=snapshot.uuid)))
         snapshot = monitor.persist(again, WRITER_S)
     return snapshot
+
+
+@contextlib.contextmanager
+def temporary(session: Session, path: str, monitor: Monitor) -> Iterator[Snapshot | CopygateError]:
+    """Yields a final snapshot for the caller to open without delay, or the refusal to take one.
+
+    If this process does not delete the snapshot, the MDS does.
+    """
+    name, refusal = f"{path}{MARK}{temporary_name()}", None
+    try:
+        try:
+            [taken] = create_patiently(session, [name], monitor)
+        except _REFUSALS as error:
+            refusal = error
+        yield refusal or await_final(session, taken, monitor)
+    finally:
+        if refusal is None:
+            with contextlib.suppress(CopygateError):
+                delete(session, name)
 
 
 def of_volume(session: Session, name: str) -> list[Snapshot]:

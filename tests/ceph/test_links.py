@@ -208,6 +208,16 @@ def test_export_and_import_cover_the_parent_of_a_clone(cluster, ceph, image, con
     assert same(content(clone), file.read_bytes())
 
 
+def test_export_fails_if_another_ceph_client_writes(cluster, ceph, image, tmp_path):
+    def write(now):
+        if now.step == "export" and now.done == now.total:
+            ceph.rbd("bench", image, "--io-type", "write", "--io-total", "4K")
+
+    with pytest.raises(copygate.BusyError, match=r"changed during.*rbd snap"):
+        cluster.images.export_image("v", tmp_path / "disk.raw", progress=write)
+    assert not (tmp_path / "disk.raw").exists()
+
+
 def test_mixed_cluster_serves_links_after_recovery_and_without_chunkservers(stack, cluster, image):
     chunkserver = stack.add_chunkserver()
     stack.wait_for_leaders()

@@ -101,7 +101,6 @@ def cancel_at(step: str, done: int = 1) -> dict:
         ("a.qed", None, "qed", None),
         ("a,b.Vhdx", None, "vhdx", None),
         ("a.vhd", None, "vpc", None),
-        ("a.vhd", "VHD-fixed", "vpc", None),
         ("a.vmdk", None, "vmdk", None),
         ("a.vdi", None, "vdi", None),
         ("a.hds", None, "parallels", None),
@@ -123,7 +122,7 @@ def test_format_makes_a_round_trip(site, name, tmp_path, file, wanted, driver, p
     imported = site.images.import_image(path, name)
     assert site.holds(name, DISK)
     assert (imported.size, imported.created, imported.compression) == (len(DISK), True, program)
-    assert imported.format == exported.format.removesuffix("-fixed")
+    assert imported.format == exported.format
     assert site.images.export_image(name, os.devnull).data_bytes < 300_000
 
 

@@ -2,6 +2,7 @@
 """The IO core with an identity, against a secured cluster of real processes."""
 
 import contextlib
+import io
 import math
 import socket
 from collections.abc import Callable, Iterator
@@ -14,11 +15,13 @@ from support.secured import SecuredStack, unix_socket
 from support.stack import Stack
 from support.waiting import wait_until
 
+from gateway.api.images import Images
 from gateway.api.snapshots import Snapshots
 from gateway.api.volumes import Volumes
 from gateway.base.loop import wait
+from gateway.base.session import Session
 from gateway.core import Client, Volume
-from gateway.errors import AccessError, ConfigError
+from gateway.errors import AccessError, BusyError, ConfigError
 from gateway.volumes import namespace
 
 MIB = 1 << 20
@@ -108,6 +111,17 @@ def test_open_cluster_shows_the_pattern_and_needs_the_identity_none(
         with opened(stack, "none", "disk") as volume:
             volume.pwrite(PATTERN, 0)
         assert any(PATTERN in stream for stream in capture)
+
+
+def test_reader_exports_only_a_volume_without_a_writer(secured: SecuredStack) -> None:
+    own, image = writer(secured, "exported"), io.BytesIO()
+    reader = secured.user("reader", read=["exported"])
+    with Session(secured.mds_address, secured.session.grpc_address, identity=reader) as session:
+        with opened(secured, own, "exported") as volume:
+            volume.pwrite(PATTERN, 0)
+            with pytest.raises(BusyError, match="in use"):
+                Images(session).export_image("exported", image, format="qcow2")
+        assert Images(session).export_image("exported", image, format="qcow2").data_bytes == MIB
 
 
 def test_open_fails_with_the_reason_when_the_identity_is_unsuitable(

@@ -18,7 +18,7 @@ from support.waiting import wait_until
 
 from gateway.client.mds import MdsClient
 from gateway.core import Client
-from gateway.mds.volumes.snapshots import SNAPSHOTS_MAX
+from gateway.mds.volumes.snapshot_room import SNAPSHOTS_MAX
 
 MIB = 1 << 20
 MONDAY, TUESDAY = "qemu:dirty-bitmap:monday", "qemu:dirty-bitmap:tuesday"

@@ -16,7 +16,7 @@ from support.waiting import wait_until
 
 from gateway.client.mds import MdsClient
 from gateway.core import Client, Volume
-from gateway.mds.volumes.snapshots import SNAPSHOTS_MAX
+from gateway.mds.volumes.snapshot_room import SNAPSHOTS_MAX
 from gateway.proto import chunk_pb2
 from gateway.rpc.client import BaiduClient
 from gateway.rpc.endpoint import parse_endpoint

@@ -8,6 +8,7 @@ import pytest
 
 from gateway.backup.directory import Directory
 from gateway.base.progress import Monitor
+from gateway.images.fitting import Layout
 from gateway.images.formats import Format
 from gateway.images.target import write_image
 
@@ -39,7 +40,7 @@ def mode(path):
 
 def export(path, disk="raw", compression=None):
     chosen, monitor = Format(disk, compression), Monitor(None, None, None)
-    write_image(path, chosen, [(0, b"x" * 512)], monitor, size=512, data_bytes=512, overwrite=True)
+    write_image(path, chosen, [(0, b"x" * 512)], monitor, layout=Layout(512, 512), overwrite=True)
     return path
 
 

@@ -24,6 +24,7 @@ from gateway.mds.volumes import (
     moving,
     recycle,
     rules,
+    snapshot_room,
     snapshots,
     states,
     tree,
@@ -32,6 +33,7 @@ from gateway.mds.volumes.rules import Caller
 from gateway.proto import moves_pb2 as mv
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
+from gateway.unfinished import is_temporary
 from gateway.volume_rules import Operation, State
 
 NAME_KEPT = 100
@@ -137,8 +139,12 @@ def _unusable(found: tree.Found, why: str) -> RefusalError:
 
 
 def _live(txn: Transaction, info: ns.FileInfo) -> dict[bytes, st.SnapshotRecord]:
-    """The snapshots that are not being deleted, by UUID, oldest first."""
-    return {r.uuid: r for r in tree.snapshots(txn, info.id) if not r.deleting}
+    """The snapshots that move with the volume, by UUID, oldest first."""
+    return {r.uuid: r for r in tree.snapshots(txn, info.id) if _moves(r)}
+
+
+def _moves(record: st.SnapshotRecord) -> bool:
+    return not record.deleting and (record.protected or not is_temporary(record.name))
 
 
 def _check_only_writer(copy: tree.Found, request: mv.MoveRequest) -> None:
@@ -183,8 +189,8 @@ def copy_snapshot(txn: Transaction, call: Call, request: mv.MoveRequest) -> None
     in_use.refuse_open(txn, copy, call.sessions.clock)
     if record.number < copy.info.seqNum:
         raise _unusable(found, "has got snapshots of its own")
-    if txn.count(Space.SNAPSHOTS, u64(copy.info.id)) >= snapshots.SNAPSHOTS_MAX:
-        raise _unusable(found, f"has reached the limit of {snapshots.SNAPSHOTS_MAX} snapshots")
+    if txn.count(Space.SNAPSHOTS, u64(copy.info.id)) >= snapshot_room.SNAPSHOTS_MAX:
+        raise _unusable(found, f"has reached the limit of {snapshot_room.SNAPSHOTS_MAX} snapshots")
     txn.require_space()
     record.ClearField("suspect")  # until the switch, this marks damage to the copy itself
     _put_snapshot(txn, copy.info, record)
@@ -297,8 +303,8 @@ def describe(txn: Transaction, call: Call, request: mv.MoveRequest) -> mv.MoveRe
     """The state of the volume and its copy, from which a client derives its next step."""
     info = tree.find_open_to_io(txn, request.fileName, call.caller).info
     clock = call.sessions.clock
-    taken = [record for record in tree.taken(txn, info) if not record.deleting]
-    count = txn.count(Space.SNAPSHOTS, u64(info.id))
+    taken = [record for record in tree.taken(txn, info) if _moves(record)]
+    count = snapshot_room.count(txn, info.id)
     response = mv.MoveResponse(
         statusCode=ns.kOK,
         volume=info,
@@ -306,7 +312,7 @@ def describe(txn: Transaction, call: Call, request: mv.MoveRequest) -> mv.MoveRe
         exported=bool(exported.targets(txn, info.id)),
         own_prefix=_own_prefix(info),
         lease_ms=clock.lease_us // 1000,
-        snapshots_full=count > snapshots.SNAPSHOTS_MAX - SNAPSHOTS_SPARE
+        snapshots_full=count > snapshot_room.SNAPSHOTS_MAX - SNAPSHOTS_SPARE
         or len(info.fileName + _own_prefix(info)) + SUFFIX_MAX > rules.NAME_MAX,
     )
     if (located := moving.copy_of(txn, info)) is not None:

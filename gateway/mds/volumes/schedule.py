@@ -11,6 +11,7 @@ from gateway.mds.store.refusal import RefusalError
 from gateway.mds.store.seal import DamagedRecordError
 from gateway.mds.volumes import (
     leases,
+    snapshot_room,
     snapshots,
     states,
     tree,
@@ -146,13 +147,9 @@ def note_taken(txn: Transaction, key: bytes, clock: leases.Clock) -> None:
     unused = [
         record
         for place, record in enumerate(ours)
-        if place in old and record.number not in read and _may_delete(txn, info, record)
+        if place in old
+        and record.number not in read
+        and snapshot_room.may_delete(txn, info, record)
     ]
     if unused:
         snapshots.begin_deletion(txn, info, unused, clock)
-
-
-def _may_delete(txn: Transaction, info: ns.FileInfo, record: st.SnapshotRecord) -> bool:
-    shown = tree.describe_snapshot(info, record)
-    path = tree.full_path(txn, shown)
-    return states.refusal_of(txn, path, shown, Operation.DELETE_SNAPSHOT) is None

@@ -24,6 +24,7 @@ from gateway.mds.volumes import (
     parents,
     prune,
     rules,
+    snapshot_room,
     states,
     tree,
     unfinished,
@@ -31,13 +32,17 @@ from gateway.mds.volumes import (
 from gateway.mds.volumes.rules import Caller
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
-from gateway.unfinished import REPLICATION, is_progress_snapshot, operation_of, rewrite_of
+from gateway.unfinished import (
+    REPLICATION,
+    is_progress_snapshot,
+    is_temporary,
+    operation_of,
+    rewrite_of,
+)
 from gateway.volume_rules import Operation, State
 
 log = logging.getLogger(__name__)
 
-SNAPSHOTS_MAX = 200
-"""Of a volume, with those that are being deleted; CG_SNAPSHOTS_MAX of the chunkserver."""
 GROUP_LOOK_US = 100_000
 """Until a snapshot that is taken with others may be done."""
 
@@ -135,7 +140,7 @@ def writers_below(
 
 def _put(txn: Transaction, info: ns.FileInfo, record: st.SnapshotRecord) -> None:
     put_record(txn, Space.SNAPSHOTS, _key(info.id, record.number), record)
-    if record.pending or record.deleting:
+    if record.pending or record.deleting or is_temporary(record.name):
         txn.put(Space.UNSETTLED, u64(info.id), tree.file_key(info.parentId, info.fileName))
 
 
@@ -218,13 +223,7 @@ def prepare(
     txn: Transaction, info: ns.FileInfo, made: st.SnapshotRecord, sessions: Sessions
 ) -> None:
     """The same, but the snapshot begins to be there when the volume's number is raised."""
-    count = txn.count(Space.SNAPSHOTS, u64(info.id))
-    if count >= SNAPSHOTS_MAX:
-        raise RefusalError(
-            ns.kNotSupported,
-            f"{tree.full_path(txn, info)} has {count} snapshots, and the limit is "
-            f"{SNAPSHOTS_MAX}; delete some (a snapshot counts until its deletion completes)",
-        )
+    snapshot_room.check(txn, info, made.name)
     in_use.refuse_awaited(txn, info, sessions.clock)
     txn.require_space()
     if txn.get(Space.SNAPSHOTS, _key(info.id, info.seqNum)) is not None:
@@ -326,8 +325,8 @@ def unsettled_volume(txn: Transaction, file_id: int) -> ns.FileInfo | None:
 
 def settle(txn: Transaction, file_id: int, sessions: Sessions) -> Writers:
     """Ends the pending state of the volume's snapshots that cannot change any more, and begins to
-    have the chunks forget those that were deleted. Lets go of a clone's parent. Returns whom the
-    snapshots wait for."""
+    have the chunks forget those that were deleted. Lets go of a clone's parent, and deletes
+    abandoned temporary snapshots. Returns whom the snapshots wait for."""
     info = unsettled_volume(txn, file_id)
     if info is None:
         txn.delete(Space.UNSETTLED, u64(file_id))
@@ -337,6 +336,7 @@ def settle(txn: Transaction, file_id: int, sessions: Sessions) -> Writers:
             leave_group(txn, info, record, sessions.clock)  # nobody sees to it any more
     clock, waiting, deleted = sessions.clock, Writers(), []
     released = parents.release(txn, info, clock)
+    temporary = _expire_temporary(txn, info, clock)
     for record in tree.snapshots(txn, file_id):
         number = info.seqNum if record.deleting else record.number + 1
         if record.group:
@@ -352,14 +352,23 @@ def settle(txn: Transaction, file_id: int, sessions: Sessions) -> Writers:
         elif writers.none or _is_refused(txn, writers, info, number, sessions):
             writers = Writers()
             record.ClearField("pending")
+            record.changed_us, record.run = clock.now_us, clock.run
             _put(txn, info, record)
         if not writers.none:
             waiting = writers
-    if deleted and txn.get(Space.PRUNES, u64(file_id)) is None:
+    if deleted and snapshot_room.can_prune(txn, info):
         prune.begin(txn, info, deleted)
-    elif waiting.none and not deleted and released:
+    elif waiting.none and not deleted and released and not temporary:
         txn.delete(Space.UNSETTLED, u64(file_id))
     return waiting
+
+
+def _expire_temporary(txn: Transaction, info: ns.FileInfo, clock: leases.Clock) -> bool:
+    """Returns whether the volume had any temporary snapshots."""
+    found = snapshot_room.temporaries(txn, info.id)
+    if abandoned := [r for r in found if snapshot_room.is_abandoned(txn, info, r, clock)]:
+        begin_deletion(txn, info, abandoned, clock)
+    return bool(found)
 
 
 def unsettled(txn: Transaction, after: bytes) -> list[bytes]:

@@ -135,6 +135,13 @@ def test_compressed_stream_is_imported(curve, session, name):
     assert not [path for path in curve.files if path.startswith(f"/{name}.part")]
 
 
+def test_export_needs_a_volume_without_clients(curve, session):
+    assert Images(session).export_image("a", io.BytesIO(), format="qcow2").size == 10 << 30
+    curve.opened.add("/a")
+    with pytest.raises(BusyError, match="in use"):
+        Images(session).export_image("a", io.BytesIO(), format="qcow2")
+
+
 def test_import_keeps_a_volume_that_took_its_name(curve, session):
     def take_name(_):
         if "/a" in curve.files:
