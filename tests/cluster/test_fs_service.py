@@ -234,6 +234,7 @@ def test_data_volume_is_guarded_and_its_mount_survives_a_forced_takeover(shares,
             ("volume", "rename", path, "other"),
             ("import", image, path, "--overwrite"),
             ("snapshot", "rollback", f"{path}@s"),
+            ("backup", "restore", tmp_path, path, path, "--in-place"),
             ("iscsi", "export", path),
         ):
             assert "file system shared" in shares.stack.copygate(*words, status=5).stderr

@@ -11,7 +11,7 @@ import threading
 from random import Random
 
 import pytest
-from gateway.proto.cluster_pb2 import SetBlockSizeRequest
+from gateway.proto.cluster_pb2 import MarkRollbackRequest, SetBlockSizeRequest
 from support import iscsi, killed_command, scsi
 from support.advice import advised, await_end, follow_advice
 from support.iscsi_login import options
@@ -35,6 +35,7 @@ from gateway.errors import (
     OperationCancelledError,
     StorageError,
 )
+from gateway.held import PROMOTED
 from gateway.library.connection import Connection
 from gateway.volumes import namespace, space
 
@@ -156,6 +157,28 @@ def test_refusals_change_nothing(cluster, backups, name, monkeypatch):
         backups.restore(name, name, in_place=True)
     assert has(cluster, name, BAD)
     assert (kept(cluster, name), kept(cluster, "small"), backups.check().unfinished) == ([], [], ())
+
+
+def test_held_volume_and_unfinished_restore_are_refused(cluster, session, backups, name):
+    [backup], cancel = backups.list(), threading.Event()
+    with pytest.raises(OperationCancelledError):
+        backups.restore(name, "lazy", lazy=True, on_ready=cancel.set, cancel=cancel)
+    hold = {"operation": PROMOTED, "source": "site2", "epoch": 0, "incomplete": False}
+    session.call(MarkRollbackRequest(fileName=f"/{name}", **hold))
+    for volume, reason in (("lazy", "being restored"), (name, "is held")):
+        with pytest.raises(BusyError, match=reason):
+            backups.restore(backup.id, volume, in_place=True, take_over=True)
+    cluster.volumes.accept(name)
+    cluster.volumes.delete("lazy")
+    assert has(cluster, name, BAD)
+
+
+def test_backup_without_a_block_size_gets_that_of_its_content(cluster, session, backups, name):
+    write(cluster, name, (b"\xeb\x52\x90NTFS    \0\2").ljust(510, b"\0") + b"\x55\xaa")
+    backups.create(name)
+    session.call(SetBlockSizeRequest(fileName=f"/{name}", block_size=4096))
+    backups.restore(name, name, in_place=True)
+    assert namespace.get(session, name).block_size == 512
 
 
 def test_writer_is_fenced_only_with_take_over(cluster, session, backups, name):

@@ -236,7 +236,6 @@ def test_file_is_read_from_an_ntfs_snapshot(stack: Stack, tmp_path: Path) -> Non
     try:
         (folder / "Reports").mkdir()
         (folder / "Reports/budget.xlsx").write_bytes(content := os.urandom(300_000))
-        os.sync()
         image.write_bytes(bytes(2 << 20) + ntfs.read_bytes() + bytes(1 << 20))
     finally:
         run("umount", folder)

@@ -124,18 +124,16 @@ def test_reader_sees_the_fault_but_no_task(phone, web, secured, cluster, role):
     expect(page.locator("tr", has_text=name)).to_contain_text("interrupted rewrite")
 
 
-def test_exported_volume_is_restored_in_place(phone, web, api, secured, cluster):
-    def back_up():
-        job = api("POST /backups", 202, volume=name, initialize=True)
-        wait_until(lambda: api(f"GET /jobs/{job['id']}")["state"] == "done")
-
-    def stop(_):
-        raise OperationCancelledError("stopped")
-
-    page, name = phone, "replaced"
+def _back_up_and_change(api, cluster, name):
     _write(cluster, cluster.volumes.create(name, SIZE).path, b"a")
-    back_up()
+    job = api("POST /backups", 202, volume=name, initialize=True)
+    wait_until(lambda: api(f"GET /jobs/{job['id']}")["state"] == "done")
     _write(cluster, name, b"b")
+
+
+def test_exported_volume_is_restored_in_place(phone, web, api, cluster):
+    page, name = phone, "replaced"
+    _back_up_and_change(api, cluster, name)
     cluster.exports.create(name)
     log_in(page, web.link())
     page.set_viewport_size({"width": 360, "height": 400})  # with its keyboard
@@ -148,18 +146,25 @@ def test_exported_volume_is_restored_in_place(phone, web, api, secured, cluster)
         assert _has(cluster, name, b"b")
         box.get_by_label("Take the volume over").check()
         expect(box.locator("pre")).to_contain_text(f"{name} --in-place --take-over")
-        review(page, "in-place")
     expect(page.locator("#jobs li").first).to_contain_text("done")
     assert _has(cluster, name, b"a")
     assert _has(cluster, cluster.snapshots.list(name)[-1].path, b"b")
-
     cluster.exports.delete(name)
-    _write(cluster, name, b"c")
-    page.goto(f"{web.url}/backups")  # which does not measure the volume
+
+
+def test_restore_in_place_is_resumed(page, web, api, secured, cluster):
+    def stop(_):
+        raise OperationCancelledError("stopped")
+
+    name, backups = "halfway", cluster.backups(secured.folder / "backups")
+    _back_up_and_change(api, cluster, name)
     with pytest.raises(OperationCancelledError):
-        cluster.backups(secured.folder / "backups").restore(
-            name, name, in_place=True, progress=stop
-        )
+        backups.restore(name, name, in_place=True, progress=stop)
+    log_in(page, web.link())
+    page.goto(f"{web.url}/backups/history?search={name}")
+    page.locator("[data-open=in-place]").click()
+    expect(page.get_by_text("is not saved")).to_be_visible()
+    review(page, "in-place")
     page.goto(f"{web.url}/volumes/{name}")
     type_into(page, "resume-restore", "")
     expect(page.locator("#jobs li", has_text="Resuming")).to_contain_text("done")
