@@ -9,6 +9,8 @@ from fastapi import APIRouter, Request, Response
 from gateway.api.volumes import VolumeInfo
 from gateway.backup.operations.results import BackupInfo
 from gateway.errors import AccessError, InvalidArgumentError, NotFoundError
+from gateway.health import health
+from gateway.health.condition import BACKUP, VolumeProblem
 from gateway.web import api_backups
 from gateway.web.jobs import Job
 from gateway.web.pages import pool_names
@@ -31,8 +33,18 @@ def backups(request: Request, user: User, selection: Selected) -> Response:
     try:
         page = api_backups.list_last_backups(user, oldest_first)
     except NotFoundError as error:  # there is no target, or no backup has initialized it
-        return render(request, "backups", page=None, missing=error)
-    return render(request, "backups", page=page, jobs=jobs)
+        return render(request, "backups", page=None, missing=error, problems=_problems(user, []))
+    problems = _problems(user, page.items)
+    return render(request, "backups", page=page, jobs=jobs, problems=problems)
+
+
+def _problems(user: User, rows: list[api_backups.LastBackup]) -> list[VolumeProblem]:
+    """The late and failed backups that have no row, such as those of file systems."""
+    shown = {row.volume for row in rows}
+    others = (
+        one for one in health.status(user.session).volume_conditions if one.volume not in shown
+    )
+    return [p for one in others for p in one.condition.problems if p.code.startswith(BACKUP)]
 
 
 @router.get("/backups/history")

@@ -2,6 +2,7 @@
 """`copygate backup run` backs up what the [backup] table selects, and reports it in metrics."""
 
 import re
+import secrets
 import shutil
 import subprocess
 from collections.abc import Iterator
@@ -20,13 +21,20 @@ from gateway.api.volumes import Volumes
 from gateway.base.session import Session
 from gateway.errors import InvalidArgumentError, UnavailableError
 from gateway.library.backup_run import run_backups
+from gateway.volumes.jobs import JobLog
 
 SIZE = 64 << 20
+PASSWORD = secrets.token_hex(8)
 
 
 @pytest.fixture(scope="module")
 def session(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Session]:
-    with Up(tmp_path_factory.mktemp("up")) as up, Session(up.ready["mds"]) as opened:
+    folder = tmp_path_factory.mktemp("up")
+    (password := folder / "password").write_text(PASSWORD)
+    with (
+        Up(folder, "--root-password-file", str(password)) as up,
+        Session(up.ready["mds"]) as opened,
+    ):
         yield opened
 
 
@@ -88,6 +96,29 @@ def test_all_volumes_omits_replicas_and_excluded(session: Session, tmp_path: Pat
     done = run_backups(session, BackupJob(target=str(tmp_path), all_volumes=True, exclude=exclude))
     assert done.ok
     assert [backup.volume for backup in done.created] == ["/all/a", "/all/sub/b"]
+
+
+def test_volume_of_root_fails_the_run_until_it_runs_as_root(session, tmp_path):
+    job = BackupJob(target=str(tmp_path), all_volumes=True, exclude=["[!z]*"])
+    with Session(session.mds, owner="root", password=PASSWORD) as root:
+        Volumes(root).create("z-root", SIZE)
+        Volumes(session.as_owner("zoe")).create("z-zoe", SIZE)
+        done = run_backups(session, job)
+        assert [backup.volume for backup in done.created] == ["/z-zoe"]
+        [failure] = done.failures
+        assert (failure.volumes, "root_password_file" in failure.hint) == (("/z-root",), True)
+        assert Volumes(root).conditions("z-root")["/z-root"].summary == "backup failed"
+        assert len(run_backups(root, job).created) == 2
+        assert Volumes(root).conditions("z-root")["/z-root"].summary == "ok"
+
+
+def test_scheduled_success_of_an_earlier_release_marks_the_target_as_used(session, tmp_path):
+    Volumes(session).create("upgraded", SIZE)
+    with JobLog(session, "backup", str(tmp_path), 3600, pytest.fail).attempt(["/upgraded"]):
+        pass
+    job = BackupJob(target=str(tmp_path), volumes=["disk"])
+    assert "lacks" in run_backups(session, job).failures[0].message
+    assert run_backups(session, replace(job, new_target=True)).ok
 
 
 def test_other_backups_are_neither_pruned_nor_counted(session: Session, tmp_path: Path) -> None:

@@ -85,6 +85,19 @@ def test_interrupted_restore_is_skipped_and_can_be_resumed(session, tmp_path, la
     assert not unfinished(session)
 
 
+def test_lazily_restored_volume_fails_the_run_because_it_can_have_new_data(session, tmp_path):
+    target, cancel = str(tmp_path / "target"), threading.Event()
+    Images(session).import_image(io.BytesIO(DATA), "disk")
+    backups = Backups(session, target)
+    backups.create("disk")
+    with pytest.raises(OperationCancelledError):
+        backups.restore("disk", "new", lazy=True, cancel=cancel, on_ready=cancel.set)
+    job = BackupJob(target=target, all_volumes=True)
+    assert [failure.volumes for failure in run_backups(session, job).failures] == [("/new",)]
+    backups.restore("disk", "new", lazy=True)
+    assert run_backups(session, job).ok
+
+
 def test_unfinished_volume_is_renamed_only_by_force_and_when_closed(session):
     namespace.create(session, "left", 1 << 20, unfinished="import")
     rename = ("--mds", session.mds, "volume", "rename", "left", "kept")

@@ -278,6 +278,7 @@ def test_backup_follows_the_volume_and_not_its_name(api, web, secured, cluster):
     (row,) = api("GET /backups?search=half")["items"]
     assert (row["error"], row["condition"]["level"]) == ("no space", "warning")
     assert "backup failed" in api.get("/backups?search=half").text
+    assert "no space" in api.get("/backups?search=saved").text
     cluster.volumes.delete("half")
 
 
