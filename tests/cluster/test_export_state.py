@@ -28,7 +28,7 @@ NO_SNAPSHOTS = 195
 @pytest.fixture(scope="module")
 def stack(tmp_path_factory):
     with Stack(tmp_path_factory.mktemp("export")) as started:
-        started.restart_mds(lease_s=2, sweep_interval_s=0.2)
+        started.restart_mds(lease_s=3, sweep_interval_s=0.2)
         yield started
 
 

@@ -13,7 +13,7 @@ import copygate
 import pytest
 from gateway.proto.iscsi_pb2 import ExportRecord
 from support.stack import Stack
-from support.tools import COPYGATE
+from support.tools import COPYGATE, same
 from support.waiting import LIMIT_S, wait_until
 
 from gateway.base.session import Session
@@ -124,6 +124,26 @@ def _copy_of(cg, name):
 def _leftovers(cg, name):
     snapshots = [s.path for s in cg.snapshots.list(name) if "@move-" in s.path and not s.deleting]
     return snapshots + [v.path for v in cg.volumes.list() if v.path.startswith(f"/{name}.")]
+
+
+def test_move_leaves_out_the_snapshot_of_a_running_export(cg):
+    cg.volumes.create("copied", SIZE)
+    _write(cg, "copied", 0, 2 * MIB)
+    before, image, carried = _read(cg, "copied"), io.BytesIO(), []
+
+    def begin_move(progress):
+        if progress.step == "export" and not progress.done:
+            _write(cg, "copied", MIB, MIB, seed=2)
+            with pytest.raises(copygate.BusyError):
+                cg.volumes.move("copied", "safe")
+            carried.extend(s.name for s in cg.snapshots.list(_copy_of(cg, "copied")))
+
+    cg.images.export_image("copied", image, progress=begin_move)
+    assert same(image.getvalue(), before)
+    assert not [name for name in carried if name.startswith("export-")]
+    after = _read(cg, "copied")
+    cg.volumes.move("copied", "safe")
+    assert same(_read(cg, "copied"), after)
 
 
 def test_move_keeps_data_snapshots_and_identity(site, cg, core):
