@@ -146,7 +146,7 @@ def _compare_export(ceph: Ceph, stack: Stack) -> Target:
             say(f"  {what}, run {number + 1}: {name}: {runs[name][-1]:.2f} s")
     run("qemu-img", "compare", "-f", "raw", "-F", "raw", *files.values())
     ours, peer = (statistics.median(runs[name]) for name in commands)
-    return Target(what, 3.0, ours / peer, False, "x", f"{ours:.2f} s (qemu-img: {peer:.2f} s)")
+    return Target(what, 2.0, ours / peer, False, "x", f"{ours:.2f} s (qemu-img: {peer:.2f} s)")
 
 
 def _first_writes(uri: str) -> float:

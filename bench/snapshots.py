@@ -228,14 +228,15 @@ class SnapshotLoads:
         return found | {"changed": 4096 * len(blocks), "read": made["read"]}
 
     def _command(self, target: Path) -> list[str]:
-        return [*command_for(self._stack), "backup", "create", "saved", str(target)]
+        return [*command_for(self._stack), "backup", "create", "saved", str(target), "--new-target"]
 
     def _back_up(self, volume: str, size: int, turn: int) -> float:
         """Bytes a second, of a volume with ``size`` bytes of data that is on the disk only."""
         drop_cached(self._folder)
         self._warm(size)
         target = self._target / f"alone{turn}"
-        seconds = self._stack.copygate_json("backup", "create", volume, target)["seconds"]
+        words = "backup", "create", volume, target, "--new-target"
+        seconds = self._stack.copygate_json(*words)["seconds"]
         shutil.rmtree(target)
         return size / float(seconds)
 

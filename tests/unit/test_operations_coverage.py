@@ -30,7 +30,7 @@ UNCHANGING = """
     completion, csi mounts, export, fs backups, iscsi connect-script, iscsi sessions, replicas,
     machines, manual, recover, report, report mail, top, volume locate,
     activity, volume_load, close, report,
-    backups, backups.check, backups.export_image, backups.latest, backups.overdue,
+    backups, backups.check, backups.export_image, backups.latest, backups.overdue, backups.owners,
     backups.serve, exports.connect_script, exports.connections, exports.gateways, exports.sessions,
     filesystems.list_trash, images.export_image, limits.get_pool, security.list_tokens,
     snapshots.get_schedule, snapshots.usage, volumes.conditions, volumes.details,

@@ -17,11 +17,16 @@ def backup(admin, volume=None):
     volume = volume or any_volume(admin)
     with volume.history.watch() as window:
         created = admin.do(
-            "backups.create", volume, rate=any_rate(admin),
+            "backups.create", volume, rate=any_rate(admin), new_target=_is_first(admin),
             busy=Busy.TEMPORARY, long=True, abandon=True,
         )  # fmt: skip
     volume.backed_up = True
     check_backup(admin, created, window)
+
+
+def _is_first(admin):
+    """Each round begins with an empty target."""
+    return not any(volume.backed_up for volume in admin.model.all_volumes())
 
 
 def check_backup(admin, info, window=None):
@@ -124,6 +129,7 @@ def scheduled(admin):
             exclude=["probe-*", "draft*"],
             groups=[[volume.name for volume in model.group]],
             keep_last=keep_last,
+            new_target=_is_first(admin),
         )
         run = admin.do("site.run_backups", job, long=True, abandon=True)
         created.extend(run.created)

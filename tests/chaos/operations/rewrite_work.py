@@ -3,6 +3,8 @@
 
 import contextlib
 
+import copygate
+
 from chaos.operations import access_work, backup_work, snapshot_work, volume_work
 from chaos.operations.admin import Busy
 from chaos.operations.content import Image, new_blocks
@@ -57,6 +59,25 @@ def overwrite(admin):
     _use(admin, volume, mixed)
 
 
+def restore_in_place(admin):
+    model = admin.model
+    known = [info for info in backup_work.listing(admin) if info.id in model.backups]
+    if not known:
+        raise IdleError
+    info = admin.random.choice(known)
+    volume = model.volumes[info.volume.lstrip("/")]
+
+    def run(admin, **attempt):
+        admin.do(
+            "backups.restore", info.id, volume, in_place=True, final=copygate.NotFoundError,
+            busy=Busy.TEMPORARY, long=True, **attempt,
+        )  # fmt: skip
+
+    if not volume.ready:
+        raise IdleError
+    _use(admin, volume, _attempt(admin, volume, model.backups[info.id].image, run, erases=False))
+
+
 def _attempt(admin, volume, image, run, *, erases):
     """Returns the refusal if the volume may be a mix. It is then resumed, accepted or deleted."""
 
@@ -106,4 +127,8 @@ def accept(admin, volume):
         admin.do("site.volumes.accept", volume, busy=Busy.TEMPORARY)
 
 
-OPERATIONS = {"rollback": (rollback, 5), "overwrite": (overwrite, 3)}
+OPERATIONS = {
+    "rollback": (rollback, 5),
+    "overwrite": (overwrite, 3),
+    "restore-in-place": (restore_in_place, 3),
+}
