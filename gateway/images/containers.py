@@ -119,7 +119,7 @@ def _open_layer(stack: contextlib.ExitStack, file: File, kind: str, parent: Disk
     if parent is None and (kind not in _SUITS_QEMU or _SUITS_QEMU[kind](file)):
         _check_layout(file, kind)
         return stack.enter_context(_open_with_qemu(file, kind))
-    qemu.extents(file.path, RAW, [])  # refuses a file that a running virtual machine has locked
+    qemu.refuse_written(file.descriptor)
     if kind == "vhdx":
         vhdx.check_log(file)
     return blocks.as_disk(file, _TABLES[kind](file), parent)

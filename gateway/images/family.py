@@ -112,11 +112,18 @@ class Family:
         named = having(links.parent_ids, [*exact, *alike])[:1]
         return named or exact or having(links.parent_ids - {vmdk.INITIAL_ID}, self.links)
 
+    def _bases(self, child: Path) -> list[Path]:
+        """Its parents and their copies: in a copied directory, absolute names lead back."""
+        parents = self.parents(child, self.links[child])
+        elsewhere = (one for one in parents if one.parent != child.parent)
+        copied = (one for one in elsewhere if self._real(one.parent / child.name))
+        return [*parents, *(copy for one in copied for copy in self._alike(child, one.name))]
+
     @functools.cached_property
     def _dependants(self) -> dict[Path, set[Path]]:
         found = defaultdict(set)
         for path, links in self.links.items():
-            needed = self.parents(path, links)
+            needed = self._bases(path)
             for name in links.parts:
                 needed += [exact] if (exact := self._exact(path, name)) else self._alike(path, name)
             for other in set(needed) - {path}:
@@ -136,11 +143,7 @@ class Family:
 
     def owners(self, path: Path) -> list[Path]:
         """The images that store their data in this file."""
-        return sorted(
-            one
-            for one in self._dependants.get(path, ())
-            if path not in self.parents(one, self.links[one])
-        )
+        return sorted(one for one in self._dependants.get(path, ()) if path not in self._bases(one))
 
 
 def around(image: Path) -> Family:

@@ -3,12 +3,14 @@
 
 import contextlib
 import errno
+import fcntl
 import functools
 import json
 import os
 import re
 import shutil
 import socket
+import struct
 import subprocess
 import tempfile
 from collections.abc import Iterable, Iterator, Sequence
@@ -30,6 +32,8 @@ _DRIVERS = {"vhd": "vpc", FIXED_VHD: "vpc"}
 # Without force_size, QEMU rounds the size of a VHD to a disk geometry.
 _CREATE_OPTIONS = {"vhd": "force_size=on", FIXED_VHD: "force_size=on,subformat=fixed"}
 _DMG_METHODS = {"80000004": "ADC", "80000008": "LZMA"}
+_FLOCK, _WRITER_BYTE = "hhqqi4x", 101
+"""`struct flock`, and the byte that QEMU locks while it may write."""
 _CHECK_PASSED = (0, 3, 63)  # consistent; only leaked space; the format has no check
 _FILE_ERRORS = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EACCES, errno.EROFS)
 LIBNBD_FUNCTIONS = """
@@ -120,6 +124,18 @@ def chain(path: Path, disk_format: str) -> list[dict[str, Any]]:
     """`qemu-img info` of an image and its backing files. It opens every file that they name."""
     command = _qemu_img("info", "--output=json", "--backing-chain", *_image(path, disk_format))
     return list(run_json(command, f"cannot read the {disk_format} image"))
+
+
+def refuse_written(descriptor: int) -> None:
+    """Raises ImageError if QEMU has the file open for writing. Its own tools allow that for raw."""
+    query = struct.pack(_FLOCK, fcntl.F_WRLCK, os.SEEK_SET, _WRITER_BYTE, 1, 0)
+    with contextlib.suppress(OSError):  # the file system has no locks
+        answer = fcntl.fcntl(descriptor, fcntl.F_OFD_GETLK, query)
+        if struct.unpack(_FLOCK, answer)[0] != fcntl.F_UNLCK:
+            raise ImageError(
+                "the image is locked: a running virtual machine is writing it",
+                hint="shut the virtual machine down",
+            )
 
 
 def extents(

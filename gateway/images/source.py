@@ -183,7 +183,7 @@ class _Opener:
         if kind in (RAW, FIXED_VHD):
             size = file.size - (SECTOR if kind == FIXED_VHD else 0)
             self._accept(kind, size, file.peek(HEAD_BYTES))
-            # QEMU also refuses a file that a running virtual machine has locked.
+            qemu.refuse_written(file.descriptor)
             used = file.data_ranges() if file.size > qemu.LONG_GAP else None
             extents = [e for e in qemu.extents(file.path, RAW, used) if e["data"] and not e["zero"]]
             file.read(1, file.size - 1)  # if it has shrunk, the map lacks its end

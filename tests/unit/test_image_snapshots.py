@@ -56,6 +56,26 @@ def refusal(image, wanted=None, **options) -> ImageError:
     return raised.value
 
 
+def test_copied_chain_with_absolute_names_still_shows_the_older_state(tmp_path):
+    (tmp_path / "vm").mkdir()
+    base = convert(DISK, tmp_path / "vm/disk.qcow2", "qcow2")
+    run("qemu-img", "create", "-f", "qcow2", "-F", "qcow2", "-b", base, tmp_path / "vm/disk.snap1")
+    shutil.copytree(tmp_path / "vm", tmp_path / "copy")
+    assert "disk.snap1" in refusal(tmp_path / "copy/disk.qcow2").message
+
+
+@pytest.mark.parametrize("kind", ["raw", "vhdx 4kn"])
+def test_image_that_a_virtual_machine_writes_is_refused(kind, tmp_path):
+    image = convert(DISK, tmp_path / KINDS[kind][0], *KINDS[kind][1])
+    if "4kn" in kind:
+        snapshots.make_4kn(image)
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen(["qemu-io", "-f", "raw", image], **pipes) as machine:
+        machine.stdout.read(1)  # its prompt
+        assert "locked" in refusal(image).message
+    assert holds(image)
+
+
 @pytest.mark.parametrize("kind", KINDS)
 def test_older_state_names_the_file_with_the_current_disk(kind, tmp_path):
     base, middle, top = machine(kind, tmp_path)
