@@ -189,7 +189,8 @@ class Backups(Restoring):
 
         `keep="24h,7d"` retains each volume's last backup of each of 24 hours and 7 days, and
         `keep_last` its latest backups. Both also retain the complete sets of each group. `volumes`
-        limits which backups are deleted; an empty list selects none.
+        limits which backups are deleted; an empty list selects none. File systems count as volumes
+        with the paths /filesystems/NAME.
 
         Apart from `ids`, only one cluster's backups and interrupted work are deleted: those of
         `cluster` (see `list`), or else of the connection's. Without either, the rules raise

@@ -9,6 +9,7 @@ import secrets
 from typing import Any
 
 from gateway.backup import encryption
+from gateway.backup.fs_format import FsRepository
 from gateway.backup.names import ours
 from gateway.backup.seal import Seal
 from gateway.backup.target import Target
@@ -101,10 +102,12 @@ def _checked(target: Target, seal: Seal, about: dict[str, Any]) -> str:
 def _id_from_backups(target: Target, seal: Seal, state: str) -> str | None:
     """Recovers the ID from the names of snapshots. None: there are no backups.
 
-    Raises AccessError unless the key opens a backup's record.
+    Raises AccessError unless the key opens a backup's record, or else is that of the latest
+    backup of a file system.
     """
     records = [found.name for found in ours(target, "backups")]
-    opened = False
+    files = [] if records else [*FsRepository(target, seal).manifests(None, skip=True).values()]
+    opened = bool(files) and files[-1]["key"] == seal.check
     for name in reversed(records):
         try:
             record = seal.open(name, target.get(name))
@@ -113,7 +116,7 @@ def _id_from_backups(target: Target, seal: Seal, state: str) -> str | None:
         opened = True
         if match := re.search(rb"@backup-([0-9a-f]{8})-", record):
             return match[1].decode()
-    if records and not opened:
+    if (records or files) and not opened:
         raise AccessError(
             f"the key does not match the backups, and {ABOUT} is {state}",
             context={"target": target.url},

@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 from gateway.backup.seal import Seal
-from gateway.backup.store import Found
+from gateway.backup.store import ArchivedError, Found
 from gateway.backup.target import Target
 from gateway.errors import ConfigError, CopygateError, NotFoundError, StorageError, UnsupportedError
 from gateway.proto import fs_pb2 as pb
@@ -22,7 +22,9 @@ DAMAGED = ".damaged"
 """Appended to the name of a part, it names the empty object that keeps backups from reusing it."""
 _ID = r"\d{8}T\d{6}Z-[0-9a-f]{12}"
 _OWN = re.compile(rf"{PREFIX}/([^/]+)/({_ID})/(manifest|needs|unfinished|[0-9a-f]{{8}})")
-_SHARED = re.compile(rf"{PREFIX}/([^/]+)/parts-({_ID})/([0-9a-f]{{64}}(?:-partial)?(?:\.damaged)?)")
+_SHARED = re.compile(
+    rf"{PREFIX}/([^/]+)/parts-({_ID})/([0-9a-f]{{64}}(?:-data|-partial)?(?:\.damaged)?)"
+)
 
 Manifest = dict[str, Any]
 
@@ -78,6 +80,11 @@ def complete(objects: Iterable[Found]) -> Iterator[Address]:
     return filter(None, map(Address.of, names))
 
 
+def is_data(part: str) -> bool:
+    """Whether a part has only data. The records of its chunks are also in another part."""
+    return part.endswith(("-data", "-partial"))
+
+
 def has_backups(target: Target) -> bool:
     return any(complete(target.list(PREFIX)))
 
@@ -97,11 +104,11 @@ class FsRepository:
         prefix = PREFIX if file_system is None else f"{PREFIX}/{file_system}"
         return {found.name: found for found in self.target.list(prefix) if Address.of(found.name)}
 
-    def manifests(self, file_system: str | None) -> dict[Address, Manifest]:
-        """Of the complete backups, oldest first."""
-        found = {}
+    def manifests(self, file_system: str | None, *, skip: bool = False) -> dict[Address, Manifest]:
+        """Of the complete backups, oldest first. With `skip`, omits the unreadable ones."""
+        found, unreadable = {}, (StorageError, ArchivedError) if skip else ()
         for address in complete(self.objects(file_system).values()):
-            with contextlib.suppress(NotFoundError):  # pruned since it was listed
+            with contextlib.suppress(NotFoundError, *unreadable):  # pruned since it was listed
                 found[address] = self.manifest(address)
         return dict(sorted(found.items(), key=lambda one: (created(one[1]), one[0])))
 
@@ -149,7 +156,9 @@ class FsRepository:
             raise StorageError(
                 f"a part of the backup is damaged or missing: {error.message}",
                 context={"object": name},
-                hint="restore another backup, after `copygate fs delete` of an unfinished one",
+                hint="repeat the restore with --skip-damaged to get the other files"
+                if is_data(name)
+                else "restore another backup, after `copygate fs delete` of an unfinished one",
             ) from error
 
     def write(self, name: str, content: bytes) -> int:

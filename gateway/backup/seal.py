@@ -132,4 +132,7 @@ def read_key(path: Path) -> bytes:
     return key
 
 
-_MAKE_KEY = "create a key with `openssl rand -hex 32 > FILE`, and keep a copy elsewhere"
+_MAKE_KEY = (
+    "give the key of the target's first backup; for a new target, create one with "
+    "`openssl rand -hex 32 > FILE`, and keep a copy elsewhere"
+)

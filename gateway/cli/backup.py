@@ -80,7 +80,10 @@ def create(app: App, *, volume: str, backups: Backups, **options: Any) -> None:
 def list_backups(
     app: App, *, backups: Backups, volume: str | None, cluster: str | None, max_age: int | None
 ) -> int:
-    """List the backups, oldest first."""
+    """List the backups of volumes, oldest first.
+
+    For file systems, run `copygate fs backups`.
+    """
     found = backups.list(volume, cluster=cluster)
     owners = backups.owners(found)
     listed = [to_json(one) | {"owner": owners[one.id]} for one in found]
@@ -154,7 +157,7 @@ def verify(app: App, *, backups: Backups, name: str | None, deep: bool, streams:
 @click.option("--keep-last", type=int, metavar="N", help="Keep each volume's N latest backups.")
 @click.option(
     "--volume", "volumes", type=VOLUME, multiple=True,
-    help="Only the backups of this volume. Can be repeated.",
+    help="Only the backups of this volume, or of filesystems/NAME. Can be repeated.",
 )  # fmt: skip
 @click.option(
     "--cluster", metavar="ID",
@@ -207,7 +210,8 @@ def _print_pruned(found: Pruned, summary: str, verb: str) -> None:
     if found.backups:
         _print_backups(found.backups, "")
     for name in sorted(set(found.deleted) - {b.id for b in found.backups}):
-        click.echo(f"{name} (unreadable)")
+        system = found.file_systems.get(name)
+        click.echo(f"{name} of the file system {system}" if system else f"{name} (unreadable)")
     click.echo(summary)
     for name in found.unfinished:
         click.echo(f"{name} is being written or restored, or was interrupted")

@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from gateway.cli.app import FILE_SYSTEM, App, pass_app, table
-from gateway.cli.backup_options import new_target_option
+from gateway.cli.backup_options import new_target_option, no_encryption_option
 from gateway.cli.fs_options import (
     Command,
     counted,
@@ -23,6 +23,7 @@ from gateway.units import format_size
 lazy from gateway.base.progress import Monitor
 lazy from gateway.config.environment import FS_KEY_VARIABLES, check_backup_variables
 lazy from gateway.fs.backup import Backup, Backups
+lazy from gateway.fs.check import check
 lazy from gateway.fs.manage import Place
 lazy from gateway.fs.salvage import Damage
 
@@ -75,10 +76,7 @@ def _damaged(backup: Backup) -> str:
 @click.argument("name", type=FILE_SYSTEM)
 @_target
 @_key_file
-@click.option(
-    "--no-encryption", is_flag=True,
-    help="Allow an S3 target without a key, although its last backup is encrypted or it has none.",
-)  # fmt: skip
+@no_encryption_option
 @click.option("--full", is_flag=True, help="Copy all data and reuse nothing from older backups.")
 @new_target_option
 @click.option(
@@ -150,6 +148,10 @@ def list_backups(app: App, *, target: str, name: str | None, **s3: str | None) -
 @_key_file
 @place_options("--data-endpoint", "--data-region")
 @service_option
+@click.option(
+    "--skip-damaged", is_flag=True,
+    help="Continue if data at the target is damaged. The files that need it cannot be read.",
+)  # fmt: skip
 @pass_app
 def restore(
     app: App,
@@ -160,6 +162,7 @@ def restore(
     key_file: Path | None,
     place: Place,
     service: str | None,
+    skip_damaged: bool,
     **s3: str | None,
 ) -> int:
     """Create a file system from a backup.
@@ -170,11 +173,16 @@ def restore(
     """
     backups = _open(app, target, key_file, s3)
     found = backups.find(source)
+    lost: list[str] = []
     with progress_bar(app) as bar:
-        made = backups.restore(found.id, new_name, place, Monitor(bar), service)
+        skipped = lost.append if skip_damaged else None
+        made = backups.restore(found.id, new_name, place, Monitor(bar), service, skipped=skipped)
+        damage = backups.damage(found)
+        if lost:
+            damage = Damage(check(app, made.name, deep=True, monitor=Monitor(bar)).damaged_files)
     text = f"restored {made.name}: {counted(made.files)}, {format_size(made.live_bytes)}"
     hint = "all other files are restored; delete these, or copy them from an earlier backup"
-    return _report(app, vars(made), text, backups.damage(found), hint)
+    return _report(app, vars(made), text, damage, hint)
 
 
 COMMANDS = (backup, list_backups, restore)

@@ -3,13 +3,13 @@
 
 import contextlib
 import secrets
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 
-from gateway.backup import about, encryption, fs_format, location, loss, s3_settings
+from gateway.backup import about, fs_format, location, loss, s3_settings
 from gateway.backup.fs_format import Address, FsRepository, Manifest
 from gateway.backup.operations import fs_prune
 from gateway.backup.seal import Seal, read_key
@@ -26,7 +26,6 @@ from gateway.fs.moment import capture
 from gateway.fs.report import FileSystemInfo
 from gateway.fs.salvage import Damage
 from gateway.health.condition import BACKUP
-from gateway.mds.store import Space
 from gateway.proto import fs_pb2 as pb
 from gateway.proto.nameserver2_pb2 import SnapshotSchedule
 from gateway.volumes.jobs import JobLog, backup_target
@@ -90,10 +89,11 @@ class Backups:
         cluster, paths = self._cluster, [registry.directory_of(name)]
         log = JobLog(cluster, BACKUP, backup_target(self._url), None, monitor.notify)
         with log.attempt(paths), manage.open_link(cluster, name) as link:
-            system = link.describe().file_system
+            system, cluster_id = link.describe().file_system, cluster.status().cluster_uuid
             with loss.guarded(cluster, self._url, self._open, is_new=new_target):
-                repository = FsRepository(self._open(create=True), self._seal)
-                self._check_encryption(repository, name, no_encryption=no_encryption)
+                target = self._open(create=True)
+                about.open_target(target, self._seal, create=True, no_encryption=no_encryption)
+                repository = FsRepository(target, self._seal)
                 if self._url.startswith(location.S3):
                     _keep_endpoint(system)
                 opened = Slices.open(cluster, system, read_only=True)
@@ -103,7 +103,7 @@ class Backups:
                     new_id = f"{now:%Y%m%dT%H%M%SZ}-{system.uuid[:8]}{secrets.token_hex(2)}"
                     pace = Rate(rate, monitor.sleep)
                     writer = Writer(repository, Address(name, new_id), moment, slices, pace)
-                    made = _describe(writer.run(now, monitor, full=full))
+                    made = _describe(writer.run(now, cluster_id, monitor, full=full))
         if made.damaged:
             log.fail(paths, made.damage_error())
         return made
@@ -138,9 +138,13 @@ class Backups:
         place: manage.Place,
         monitor: Monitor,
         service: str | None = None,
+        *,
+        skipped: Callable[[str], None] | None = None,
     ) -> FileSystemInfo:
         """Creates a file system from the backup that `find` returns. Reading data that the backup
-        lacks fails with EIO. After an interruption, the same call starts again."""
+        lacks fails with EIO. After an interruption, the same call starts again.
+
+        With `skipped`, that function gets each damaged part of data, and the restore continues."""
         repository = self._repository()
         address, manifest = _find(repository, source)
         repository.check_readable(manifest)
@@ -158,24 +162,13 @@ class Backups:
             contextlib.closing(Slices.open(self._cluster, system)) as slices,
         ):
             names = [part.name for part in head.shared]
-            load = partial(_load, repository, link, slices)
+            load = partial(_load, repository, link, slices, skipped)
             for done, _ in enumerate(parallel(load, names, STREAMS), 1):
                 monitor.report("restore", done, len(names), "parts")
             return manage.activate(link, system)
 
     def _repository(self) -> FsRepository:
         return FsRepository(self._open(), self._seal)
-
-    def _check_encryption(
-        self, repository: FsRepository, name: str, *, no_encryption: bool
-    ) -> None:
-        """Each backup has its own key, so the last one stands for the user's choice. Without
-        any, the backups of volumes do."""
-        has_key = bool(self._seal.key)
-        if encryption.is_undecided(self._url, has_key=has_key, no_encryption=no_encryption):
-            earlier = [*(repository.manifests(name) or repository.manifests(None)).values()]
-            if (earlier[-1] if earlier else about.stored(repository.target)).get("key") != "":
-                raise encryption.undecided_error(self._url)
 
 
 def _find(repository: FsRepository, source: str) -> tuple[Address, Manifest]:
@@ -194,22 +187,38 @@ def _find(repository: FsRepository, source: str) -> tuple[Address, Manifest]:
     return found[-1]
 
 
-def _load(repository: FsRepository, link: BlockingLink, slices: Slices, name: str) -> None:
-    batch = pb.Records()
-    for record in pb.Records.FromString(repository.read(name)).records:
-        chunk = pb.Chunk.FromString(record.value if record.space == Space.FS_CHUNKS else b"")
+def _load(
+    repository: FsRepository,
+    link: BlockingLink,
+    slices: Slices,
+    skipped: Callable[[str], None] | None,
+    name: str,
+) -> None:
+    batch, is_data = pb.Records(), fs_format.is_data(name)
+    try:
+        content = repository.read(name)
+    except StorageError:
+        if skipped is None or not is_data:
+            raise
+        skipped(name)
+        return
+    for record in pb.Records.FromString(content).records:
+        chunk = pb.Chunk.FromString(record.value if record.data else b"")
         for part, data in zip(chunk.slices, record.data, strict=True):
             if not data:  # its checksums keep readers from taking anything else for it
                 continue
             if not matches(part, data, 0, part.length):
                 raise StorageError("the backup has wrong data", context={"object": name})
             slices.backend.write(part.address, data)
+        if is_data:
+            continue
         batch.records.add(space=record.space, key=record.key, value=record.value)
         count = len(batch.records)
         if count == LOAD_RECORDS or (len(record.value) > 1024 and batch.ByteSize() > LOAD_BYTES):
             link.call(load=batch)
             batch = pb.Records()
-    link.call(load=batch)
+    if batch.records:
+        link.call(load=batch)
 
 
 def _keep_endpoint(system: pb.FileSystem) -> None:

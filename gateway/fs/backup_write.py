@@ -47,15 +47,15 @@ class Writer:
         )
         self._salvage = Salvage(slices)
         self._known: dict[str, pb.BackupPart] = {}
-        """The intact parts of the base, by digest."""
+        """The intact parts of the base, by the ends of their names."""
         self._unread: pb.Slice | None = None
 
-    def run(self, now: datetime, monitor: Monitor, *, full: bool) -> Manifest:
+    def run(self, now: datetime, cluster: str, monitor: Monitor, *, full: bool) -> Manifest:
         """A failed backup is removed, or at least is not listed."""
         target, address = self._repository.target, self._address
         target.put(address.unfinished, b"")
         try:
-            manifest = self._write(now, None if full else self._choose_base(), monitor)
+            manifest = self._write(now, cluster, None if full else self._choose_base(), monitor)
         except BaseException:
             with contextlib.suppress(Exception):
                 target.delete([address.manifest])
@@ -88,12 +88,17 @@ class Writer:
             return address
         return None
 
-    def _write(self, now: datetime, base: Address | None, monitor: Monitor) -> Manifest:
+    def _write(
+        self, now: datetime, cluster: str, base: Address | None, monitor: Monitor
+    ) -> Manifest:
         repository, address, moment = self._repository, self._address, self._moment
         system, totals, done = moment.description.file_system, moment.description.totals, 0
         head = pb.BackupHead(file_system=system)
         total = sum(usage.stored for usage in (totals.linked, totals.trashed, totals.unlinked))
-        for part, size in parallel(self._store, _parts(moment), STREAMS):
+        records = (part for space in CONTENT for part in _parts(moment, space, data=False))
+        head.shared.extend(parallel(self._store_records, records, STREAMS))
+        chunks = _parts(moment, Space.FS_CHUNKS, data=True)
+        for part, size in parallel(self._store_data, chunks, STREAMS):
             head.shared.append(part)
             monitor.report("data", done := done + size, total)
         if self._unread is not None and not self._salvage.is_complete:
@@ -109,6 +114,7 @@ class Writer:
             "format": FORMAT,
             "id": address.id,
             "file_system": system.name,
+            "cluster": cluster,
             "created": now.isoformat(),
             "files": totals.linked.inodes,
             "live_bytes": totals.linked.used,
@@ -121,24 +127,31 @@ class Writer:
             raise _overlap_error()
         return manifest
 
-    def _store(self, part: pb.Records) -> tuple[pb.BackupPart, int]:
+    def _store_records(self, part: pb.Records) -> pb.BackupPart:
+        content = pb.Records(records=map(_unstaged, part.records)).SerializeToString()
+        digest = self._repository.seal.digest(content)
+        return self._known.get(digest) or self._put(digest, content)
+
+    def _put(self, name: str, content: bytes) -> pb.BackupPart:
+        name = f"{self._address.shared}/{name}"
+        return pb.BackupPart(name=name, stored=self._repository.write(name, content))
+
+    def _store_data(self, part: pb.Records) -> tuple[pb.BackupPart, int]:
         """Also returns the bytes of its slices. The records have the checksums of the data, so a
         part with the same records has the same data."""
         saved = pb.Records(records=map(_unstaged, part.records))
         slices = [one for record in part.records for one in _slices(record)]
         size = sum(one.length for one in slices)
         digest = self._repository.seal.digest(saved.SerializeToString())
-        if (known := self._known.get(digest)) is not None:
+        if (known := self._known.get(f"{digest}-data")) is not None:
             self._unread = slices[0] if slices else self._unread
             return known, size
         self._rate.take(size)
         for record, copy in zip(part.records, saved.records, strict=True):
-            if record.space == Space.FS_CHUNKS:
-                copy.data.extend(self._salvage.read(record))
+            copy.data.extend(self._salvage.read(record))
         is_whole = all(data for record in saved.records for data in record.data)
-        name = f"{self._address.shared}/{digest}{'' if is_whole else '-partial'}"
-        stored = self._repository.write(name, saved.SerializeToString())
-        return pb.BackupPart(name=name, stored=stored), size
+        name = f"{digest}-{'data' if is_whole else 'partial'}"
+        return self._put(name, saved.SerializeToString()), size
 
     def _check(self, head: pb.BackupHead, base: Address | None) -> None:
         """While the base exists, its parts stay. A later pruning sees what this backup needs."""
@@ -161,28 +174,28 @@ def _overlap_error() -> StorageError:
     )
 
 
-def _parts(moment: Moment) -> Iterator[pb.Records]:
+def _parts(moment: Moment, space: Space, *, data: bool) -> Iterator[pb.Records]:
     """Each record decides by its key whether a part ends, so a change moves no distant border."""
-    for space in CONTENT:
-        part, size = pb.Records(), 0
-        for record in moment.records(space):
-            if space == Space.FS_TOTALS:
-                totals = pb.Totals.FromString(record.value)
-                totals.garbage = totals.freed = totals.freed_ns = totals.staged = totals.trims = 0
-                record.value = totals.SerializeToString()
-            part.records.append(record)
-            weight = max(RECORD_BYTES, len(record.value) + sum(s.length for s in _slices(record)))
-            size += weight
-            lot = int.from_bytes(hashlib.blake2b(record.key, digest_size=8).digest()) % PART_BYTES
-            if lot < weight or size >= 4 * PART_BYTES:
-                yield part
-                part, size = pb.Records(), 0
-        if part.records:
+    part, size = pb.Records(), 0
+    for record in moment.records(space):
+        if space == Space.FS_TOTALS:
+            totals = pb.Totals.FromString(record.value)
+            totals.garbage = totals.freed = totals.freed_ns = totals.staged = totals.trims = 0
+            record.value = totals.SerializeToString()
+        part.records.append(record)
+        weight = max(RECORD_BYTES, len(record.value))
+        weight += sum(one.length for one in _slices(record)) if data else 0
+        size += weight
+        lot = int.from_bytes(hashlib.blake2b(record.key, digest_size=8).digest()) % PART_BYTES
+        if lot < weight or size >= 4 * PART_BYTES:
             yield part
+            part, size = pb.Records(), 0
+    if part.records:
+        yield part
 
 
 def _slices(record: pb.Record) -> list[pb.Slice]:
-    return [*pb.Chunk.FromString(record.value).slices] if record.space == Space.FS_CHUNKS else []
+    return [*pb.Chunk.FromString(record.value).slices]
 
 
 def _unstaged(record: pb.Record) -> pb.Record:

@@ -3,12 +3,12 @@
 
 import time
 from collections.abc import Iterator
-from itertools import islice
 
 from gateway import cancellation
 from gateway.base.session import Session
 from gateway.errors import CopygateError
 from gateway.health import devices, failed_units, health
+from gateway.health.condition import BACKUP
 from gateway.health.status import Status
 from gateway.proto.cluster_pb2 import ClusterStatusRequest, ClusterStatusResponse
 from gateway.proto.timeline_pb2 import GetTimelineRequest, GetTimelineResponse
@@ -79,18 +79,22 @@ def _gather(
         warnings=tuple(warning for warning in status.warnings if warning not in shown),
     )
     alerts = (*failed_units.problems(response), *devices.problems(status.chunkservers))
-    faults = [*(Fault(one.key, one.what, one.hint) for one in alerts), *faults]
-    if not any(one.unit == "copygate-backup" for one in response.failed_units):
-        faults += islice(_failed_backups(status), 1)
-    return report, faults
+    units = (Fault(one.key, one.what, one.hint) for one in alerts)
+    return report, [*units, *_failed_backups(status), *faults]
 
 
 def _failed_backups(status: Status) -> Iterator[Fault]:
-    """They have one key, because one cause fails many backups. The daily report lists them."""
+    """Each has its own key, so that one that lasts does not hide the next."""
+    unlisted = status.volume_problems.get(_FAILED, 0)
     for one in status.volume_conditions:
-        for problem in one.condition.problems:
-            if problem.code == _FAILED:
-                yield Fault(_FAILED, problem.what, problem.hint)
+        jobs = [job for job in one.condition.jobs if (job.kind, job.state) == (BACKUP, "failed")]
+        problems = [problem for problem in one.condition.problems if problem.code == _FAILED]
+        unlisted -= bool(jobs)
+        for job, problem in zip(jobs, problems, strict=True):
+            yield Fault(f"{_FAILED} {one.volume} {job.target}", problem.what, problem.hint)
+    if unlisted > 0:
+        what = f"the backups of {unlisted} more volumes have failed"
+        yield Fault(f"{_FAILED} {unlisted}", what, None)
 
 
 def cluster_name(status: Status) -> str:

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The nightly backup saves the volumes and file systems of all owners, or shows what it has not."""
 
+import errno
 import json
 import random
 import shutil
@@ -8,7 +9,7 @@ from dataclasses import replace
 
 import pytest
 from support.csi import session_of
-from support.fs import Shares, needs_fuse
+from support.fs import Shares, needs_fuse, raises_errno
 from support.stack import temporary_stack
 
 from gateway.api.backup_schedule import BackupJob
@@ -16,7 +17,7 @@ from gateway.api.backups import Backups
 from gateway.api.volumes import Volumes
 from gateway.backup.fs_format import FsRepository
 from gateway.base.progress import Monitor
-from gateway.errors import StorageError
+from gateway.errors import AccessError, StorageError
 from gateway.fs import backup as fs_backup
 from gateway.fs import backup_write
 from gateway.health import health
@@ -63,7 +64,7 @@ def failed(session):
     status = health.status(session)
     found = {one.volume for one in status.volume_conditions if "failed" in one.condition.summary}
     alerts = _gather(session, _timeline(session), status)[1]
-    assert any(alert.key == "backup_failed" for alert in alerts) == bool(found)
+    assert {a.key.split()[1] for a in alerts if a.key.startswith("backup_failed")} == found
     assert all(any(path in warning for warning in status.warnings) for path in found)
     return found
 
@@ -140,6 +141,10 @@ def test_lost_target_is_refused_until_it_is_declared_new(shares, session, job, t
 
     target.rename(tmp_path / "first")
     target.mkdir()
+    (tmp_path / "link").symlink_to(target)
+    with pytest.raises(StorageError, match="lacks"):
+        Backups(session, str(tmp_path / "link")).create("vol1")
+    Volumes(session).forget_jobs(target=str(tmp_path / "link"))
     with pytest.raises(StorageError, match="lacks"):
         files.create("shared", Monitor())
     assert ([*target.iterdir()], failed(session)) == ([], {"/filesystems/shared"})
@@ -175,6 +180,66 @@ def test_damaged_part_is_found_and_not_reused(session, job, tmp_path, harm):
     assert (target.verify(first.id).ok, target.verify(second.id).ok) == (False, True)
     files.prune(second, 1)
     assert target.verify().ok
+
+
+def test_file_systems_have_the_key_of_their_target(session, job, tmp_path):
+    for name in "ab":
+        (tmp_path / name).write_text(name * 64)
+    [saved] = run_backups(session, replace(job, key_file=tmp_path / "a")).file_systems.values()
+    for has_only_files in (False, True):
+        if has_only_files:  # as 0.7.0 leaves such a target
+            shutil.rmtree(tmp_path / "to/backups")
+            (tmp_path / "to/copygate-backups.json").unlink()
+        for key in (None, tmp_path / "b"):
+            done = run_backups(session, replace(job, key_file=key))
+            assert (done.created, done.file_systems, done.deleted) == ((), {}, ())
+            with pytest.raises(AccessError):
+                fs_backup.Backups(session, job.target, key).create("shared", Monitor())
+    assert Backups(session, job.target, tmp_path / "a").verify().backups == (saved,)
+
+
+def test_prune_deletes_only_this_clusters_backups_of_file_systems(session, job, tmp_path):
+    files, target = fs_backup.Backups(session, job.target), Backups(session, job.target)
+    first, second, third = (files.create("shared", Monitor(), full=n == 1).id for n in range(3))
+    planned = target.prune(keep_last=2, dry_run=True)
+    assert (planned.deleted, planned.size > 1_900_000, len(files.list())) == ((first,), True, 3)
+    assert not target.prune(keep_last=2, volumes=[]).deleted
+    assert target.prune(keep_last=2, volumes=["filesystems/shared"]) == planned
+
+    manifest = tmp_path / "to/filesystems/shared" / third / "manifest"
+    manifest.write_text(manifest.read_text().replace(session.status().cluster_uuid, "other"))
+    assert not target.prune(keep_last=1).deleted
+    assert target.prune(second).file_systems == {second: "shared"}
+    assert (target.verify().backups, target.verify().ok) == ((third,), True)
+    target.prune(third)
+    assert not (tmp_path / "to/filesystems").exists()
+
+
+def test_damaged_data_at_the_target_costs_only_its_files(shares, session, job, tmp_path):
+    fs_backup.Backups(session, job.target).create("shared", Monitor())
+    largest(parts(tmp_path)).write_bytes(b"bad")
+    restore = ("restore", job.target, "shared", "rest")
+    assert "--skip-damaged" in shares.stack.copygate("fs", *restore, status=10).stderr
+    lost = shares.fs(*restore, "--skip-damaged", status=10)["damaged_files"]
+    assert 0 < len(lost) < 12
+    original, copy = next(iter(shares.mounts)), shares.mount("rest")
+    for path in original.iterdir():
+        if f"/{path.name}" in lost:
+            with raises_errno(errno.EIO):
+                (copy / path.name).read_bytes()
+        else:
+            assert (copy / path.name).read_bytes() == path.read_bytes()
+    shares.mounts[copy].stop()
+    shares.fs("delete", "rest", "--force", "--yes")
+
+
+def test_name_does_not_select_an_older_backup_behind_a_damaged_record(session, job, tmp_path):
+    target = Backups(session, job.target)
+    older, newer = target.create("vol1").id, target.create("vol1").id
+    (tmp_path / "to/backups" / newer).write_bytes(b"bad")
+    with pytest.raises(StorageError, match=newer):
+        target.get("vol1")
+    assert target.get(older).id == older
 
 
 @pytest.mark.parametrize("step", ["write_needs", "write"])

@@ -150,7 +150,3 @@ def test_target_with_a_profile_gets_other_keys_than_the_data(shares, s3, tmp_pat
         assert other.objects("to")
         assert s3.objects("restored")
         assert not s3.objects("to") | other.objects("restored")
-        (tmp_path / "key").write_text("5a" * 32)
-        shares.fs(*back_up)
-        shares.fs(*back_up, "--key-file", str(tmp_path / "key"))
-        shares.fs(*back_up, status=2)  # the key was forgotten

@@ -224,7 +224,9 @@ def test_interrupted_restore_resumes_its_backup_after_a_newer_one_and_a_prune(
     for path in tmp_path.glob("unfinished/*/*"):
         os.utime(path, (1, 1))
     assert backups.prune(first.id).needed == (first.id,)
-    interrupt(backups, name, name)
+    with pytest.raises(InvalidArgumentError, match="latest"):
+        backups.restore(name, name, in_place=True)
+    interrupt(backups, first.id, name)
 
     follow_advice(site, "backup restore", TARGET=tmp_path)
     await_end(site, "backup restore")
@@ -274,7 +276,8 @@ def test_windows_logs_in_as_before_after_killed_restores(site, cluster, name, tm
         script = site.copygate(
             "iscsi", "connect-script", name, "--for", "windows", "--address", "127.0.0.2"
         )
-        return script.stdout, cluster.snapshots.get_schedule(name), cluster.limits.get(name)
+        schedule = cluster.snapshots.get_schedule(name)  # its problem can name a killed client
+        return script.stdout, schedule.every_s, schedule.keep, cluster.limits.get(name)
 
     async def connect():
         """Returns the disk's identifiers and its first data."""

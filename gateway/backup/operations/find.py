@@ -4,7 +4,7 @@
 lazy from collections.abc import Iterable, Sequence
 lazy from datetime import datetime
 
-from gateway.errors import InvalidArgumentError, NotFoundError
+from gateway.errors import InvalidArgumentError, NotFoundError, StorageError
 from gateway.health.condition import is_late
 from gateway.volumes.names import volume_path
 lazy from gateway.backup.records import Backup
@@ -16,14 +16,22 @@ UNKNOWN = "unknown"
 
 def find(repository: Repository, name: str) -> Backup:
     """A backup by its own name, or the last one of a volume."""
-    found = [b for b in repository.backups() if name == b.id or volume_path(name) == b.volume]
+    ids, backups = set(repository.ids()), repository.backups()
+    found = [b for b in backups if name == b.id or volume_path(name) == b.volume]
     if not found:
         raise NotFoundError(
             f"no backup has the ID or volume name {name}",
             context={"target": repository.target.url},
-            hint="see `copygate backup list`",
+            hint="see `copygate backup list`, or for file systems `copygate fs backups`",
         )
     refuse_ambiguous(found, name, "specify a backup ID")
+    unreadable = (one for one in sorted(ids - {b.id for b in backups}) if repository.is_kept(one))
+    began = found[-1].id.partition("-")[0]
+    if name != found[-1].id and (newer := next((i for i in unreadable if i > began), None)):
+        raise StorageError(
+            f"the record of backup {newer} is damaged, and it may be the latest one of {name}",
+            hint=f"to use the latest readable backup, give its ID: {found[-1].id}",
+        )
     return found[-1]
 
 

@@ -1,74 +1,124 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Deletes old backups of a file system, and the parts that no other backup needs."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Mapping, Sequence
+from functools import cached_property
 
 from gateway.backup.fs_format import (
     DAMAGED,
     FORMAT,
+    PREFIX,
     Address,
     FsRepository,
     Manifest,
     complete,
     created,
 )
+from gateway.backup.store import Found
 from gateway.errors import NotFoundError, StorageError
 from gateway.mds.volumes.schedule import expired
 from gateway.proto.nameserver2_pb2 import SnapshotSchedule
 
+type Rules = Sequence[SnapshotSchedule.Keep]
 
-def prune(
-    repository: FsRepository,
-    newest: Address,
-    rules: Sequence[SnapshotSchedule.Keep],
-    keep_last: int,
-) -> list[Manifest]:
-    """Returns the deleted backups, oldest first. Only those of `newest`'s file system count.
 
-    `newest` always stays, even if others are dated later. For each of its damaged files, so does
-    the latest backup in which that file is not damaged. Backups that began before it and are
-    unfinished are given up.
-    """
-    found = repository.manifests(newest.file_system)
+def prune(repository: FsRepository, newest: Address, rules: Rules, last: int) -> list[Manifest]:
+    """Applies the rules to the backups of `newest`'s file system. Returns those deleted."""
+    found = repository.manifests(newest.file_system, skip=True)
     if newest not in found:
         return []
-    manifests = {a: m for a, m in found.items() if a.origin == newest.origin and a != newest}
-    manifests[newest] = found[newest]
-    old = expired([int(created(one).timestamp() * 1e6) for one in manifests.values()], rules)
-    wanted, doomed = _damaged_inodes(found[newest]), {}
-    for place, (address, manifest) in reversed(list(enumerate(manifests.items()))[:-1]):
-        intact = wanted - _damaged_inodes(manifest)
+    doomed = _expired(found, newest, rules, last)
+    _delete(repository, newest, doomed, dry_run=False)
+    return [manifest for address, manifest in found.items() if address in doomed]
+
+
+class Pruning:
+    """The file systems' share of a pruning of the whole target."""
+
+    def __init__(self, repository: FsRepository) -> None:
+        self._repository = repository
+        self.backups = {a.id: a for a in complete(repository.objects(None).values())}
+        self.paths = {f"/{PREFIX}/{address.file_system}" for address in self.backups.values()}
+
+    @cached_property
+    def _manifests(self) -> dict[Address, Manifest]:
+        return self._repository.manifests(None, skip=True)
+
+    def clusters(self) -> set[str]:
+        return {str(one["cluster"]) for one in self._manifests.values() if "cluster" in one}
+
+    def expired(
+        self,
+        cluster: str | None,
+        paths: Container[str],
+        rules: Rules,
+        last: int,
+        named: set[Address],
+    ) -> dict[Address, set[Address]]:
+        """By the newest backup of each selected file system. `named` ones are deleted anyway."""
+        left = {a: manifest for a, manifest in self._manifests.items() if a not in named}
+        return {
+            newest: _expired(left, newest, rules, last)
+            for newest in {(a.file_system, a.origin): a for a in left}.values()
+            if left[newest].get("cluster", "") == cluster
+            and f"/{PREFIX}/{newest.file_system}" in paths
+        }
+
+    def delete(self, doomed: Mapping[Address, set[Address]], *, dry_run: bool) -> list[Found]:
+        """Takes sets of backups as `expired` returns them. Returns the deleted objects."""
+        found = (_delete(self._repository, a, some, dry_run=dry_run) for a, some in doomed.items())
+        return list({one.name: one for objects in found for one in objects}.values())
+
+
+def _expired(
+    found: Mapping[Address, Manifest], newest: Address, rules: Rules, last: int
+) -> set[Address]:
+    """`newest` always stays, even if others are dated later. For each of its damaged files, so does
+    the latest backup in which that file is not damaged."""
+    order = [*(a for a in found if _is_same(a, newest) and a != newest), newest]
+    old = expired([int(created(found[address]).timestamp() * 1e6) for address in order], rules)
+    wanted, doomed = _damaged_inodes(found[newest]), set()
+    for place, address in reversed(list(enumerate(order))[:-1]):
+        intact = wanted - _damaged_inodes(found[address])
         wanted -= intact
-        if place in old and place < len(manifests) - keep_last and not intact:
-            doomed[address] = manifest
-    marks = (n for n, a in _objects(repository, newest).items() if n == a.unfinished and a < newest)
-    repository.target.delete([*(address.manifest for address in doomed), *marks])
-    _sweep(repository, newest, set(doomed))
-    return list(reversed(doomed.values()))
+        if place in old and place < len(order) - last and not intact:
+            doomed.add(address)
+    return doomed
 
 
-def _sweep(repository: FsRepository, newest: Address, doomed: set[Address]) -> None:
-    """A backup that ends from now on finds its mark or the manifest of its base missing."""
-    listed = repository.objects(newest.file_system)
-    objects = _objects(repository, newest, listed)
-    finished = set(complete(listed.values()))
-    staying = {a for a in objects.values() if a in finished or (a > newest and a not in doomed)}
+def _delete(
+    repository: FsRepository, newest: Address, doomed: set[Address], *, dry_run: bool
+) -> list[Found]:
+    """Also gives up the unfinished backups that began before `newest`. Such a backup finds its mark
+    missing, and a later one the manifest of its base."""
+    first = [
+        found
+        for found, a in _objects(repository, newest).items()
+        if (found.name == a.unfinished and a < newest) or (found.name == a.manifest and a in doomed)
+    ]
+    if not dry_run:
+        repository.target.delete([found.name for found in first])
+    objects = _objects(repository, newest)
+    staying = {*complete(objects), *(a for a in objects.values() if a > newest)} - doomed
     needed = {name for address in staying for name in _needs(repository, address)}
-    repository.target.delete(
-        [
-            n
-            for n, a in objects.items()
-            if a not in staying and n.removesuffix(DAMAGED) not in needed
-        ]
-    )
+    unused = [
+        found
+        for found, address in objects.items()
+        if address not in staying and found.name.removesuffix(DAMAGED) not in needed
+    ]
+    if not dry_run:
+        repository.target.delete([found.name for found in unused])
+    return first + unused
 
 
-def _objects(
-    repository: FsRepository, newest: Address, listed: Iterable[str] | None = None
-) -> dict[str, Address]:
+def _is_same(one: Address, other: Address) -> bool:
+    return (one.file_system, one.origin) == (other.file_system, other.origin)
+
+
+def _objects(repository: FsRepository, newest: Address) -> dict[Found, Address]:
     """The objects of the file system, with the backups that have written them."""
-    names = repository.objects(newest.file_system) if listed is None else listed
-    return {name: a for name in names if (a := Address.of(name)) and a.origin == newest.origin}
+    listed = repository.objects(newest.file_system).values()
+    return {found: a for found in listed if (a := Address.of(found.name)) and _is_same(a, newest)}
 
 
 def _needs(repository: FsRepository, address: Address) -> list[str]:

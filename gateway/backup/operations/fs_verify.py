@@ -5,7 +5,7 @@ from collections import defaultdict
 from contextlib import closing, suppress
 
 from gateway.backup import archive
-from gateway.backup.fs_format import DAMAGED, FORMAT, Address, FsRepository, complete
+from gateway.backup.fs_format import DAMAGED, FORMAT, PREFIX, Address, FsRepository, complete
 from gateway.backup.operations.results import DamagedObject, Verification
 from gateway.backup.store import ArchivedError
 from gateway.base.progress import Monitor
@@ -18,11 +18,12 @@ _UNREADABLE = (NotFoundError, StorageError, ArchivedError, ConfigError, Unsuppor
 def verify(
     repository: FsRepository, name: str | None, deep: bool, streams: int, monitor: Monitor
 ) -> Verification:
-    """`name` is a backup's ID, or stands for the latest backup of a file system."""
+    """`name` is a backup's ID, or stands for the latest backup of each file system so named."""
     objects = repository.objects(None)
     backups = sorted(complete(objects.values()))
     if name:
-        backups = [one for one in backups if name in (one.id, one.file_system)][-1:]
+        short = name.lstrip("/").removeprefix(f"{PREFIX}/")
+        backups = [*{a.origin: a for a in backups if short in (a.id, a.file_system)}.values()]
     problems: dict[str, str] = {}
     users: dict[str, list[Address]] = defaultdict(list)
     sizes: dict[str, int] = {}

@@ -8,8 +8,9 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
 
+from gateway.backup.fs_format import FsRepository
 from gateway.backup.groups import complete_sets
-from gateway.backup.operations import scope
+from gateway.backup.operations import fs_prune, scope
 from gateway.backup.operations.find import refuse_ambiguous, select
 from gateway.backup.operations.results import Pruned, backup_info
 from gateway.backup.records import Backup
@@ -88,6 +89,13 @@ def prune(
     `own` returns the UUID of the caller's cluster, if it has one. `mixed` returns the UUIDs of the
     volumes whose backups the policy must spare.
     """
+    files = fs_prune.Pruning(FsRepository(repository.target, repository.seal))
+    named = {files.backups[name] for name in ids if name in files.backups}
+    ids = [name for name in ids if name not in files.backups]
+    paths = files.paths
+    if policy.volumes is not None:
+        paths = paths.intersection(map(volume_path, policy.volumes))
+        policy = replace(policy, volumes=[v for v in policy.volumes if volume_path(v) not in paths])
     unknown = sorted(set(ids) - set(repository.ids()))
     if unknown:
         raise NotFoundError(
@@ -97,6 +105,7 @@ def prune(
     candidates = _may_be_given_up(repository, policy.volumes)  # work that begins later stays
     work = scope.clusters_of_work(repository, backups)
     clusters = {backup.origin.cluster for backup in backups} | set(work.values())
+    clusters |= files.clusters() if paths else set()
     cluster = None
     if policy.cluster is not None:
         cluster = scope.named(clusters, policy.cluster)
@@ -117,11 +126,19 @@ def prune(
     deleted = sorted({*ids, *(old - spared)})
     only = {name for name in candidates if work.get(name, cluster) == cluster}
     sweep = partial(repository.sweep, timedelta(seconds=give_up_s), restores=restores, only=only)
+    has_rules = paths and (policy.rules or policy.last)
+    doomed = files.expired(cluster, paths, policy.rules, policy.last, named) if has_rules else {}
+    for address in named:
+        doomed[address] = {address}
+    freed = files.delete(doomed, dry_run=dry_run)  # first, because it needs no free space
     found = sweep(look=True, deleting=deleted) if dry_run else _delete(repository, deleted, sweep)
+    objects = found.objects + freed
+    of_files = {a.id: a.file_system for some in doomed.values() for a in sorted(some)}
     return Pruned(
-        deleted=tuple(deleted),
-        orphans=tuple(orphan.name for orphan in found.objects),
-        size=sum(orphan.size for orphan in found.objects),
+        deleted=(*deleted, *of_files),
+        file_systems=of_files,
+        orphans=tuple(orphan.name for orphan in objects),
+        size=sum(orphan.size for orphan in objects),
         unfinished=tuple(found.unfinished),
         needed=tuple(found.needed),
         backups=tuple(backup_info(backup) for backup in backups if backup.id in deleted),

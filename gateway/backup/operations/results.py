@@ -155,3 +155,5 @@ class Pruned:
     """Expired backups that are kept, because their volume is only partially rewritten."""
     other_clusters: tuple[str, ...] = ()
     """The clusters whose backups and interrupted work were left alone."""
+    file_systems: dict[str, str] = field(default_factory=dict, hash=False)
+    """For each backup of a file system in `deleted`, that file system's name."""

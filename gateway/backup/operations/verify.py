@@ -26,8 +26,9 @@ def verify(
 ) -> Verification:
     """Verifies one backup, or all of them if `name` is None. A volume's name has priority."""
     files = partial(fs_verify.verify, FsRepository(target, Seal(key)), name, deep, streams, monitor)
+    repository = Repository(target, key)
     try:
-        volumes = _of_volumes(Repository(target, key), name, deep, streams, monitor)
+        volumes = _of_volumes(repository, name, deep, streams, monitor)
     except NotFoundError:
         if (found := files()).backups:
             return found

@@ -103,6 +103,7 @@ def test_each_key_is_an_option_and_each_option_a_key(table: str) -> None:
         and not parameter.hidden
     }
     for_one_start = {
+        "backup": {"new_target"},
         "fs": {"replace", "restore", "accept_old_copy"},
         "replicate": {"once"},
         "report": {"test"},
