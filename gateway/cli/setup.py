@@ -26,7 +26,7 @@ lazy from gateway.setup.old_servers import plan
 @click.option("--adopt", is_flag=True, help="Take over the cluster of copygate.service in place.")
 @click.option(
     "--backup-target", metavar="DIRECTORY|s3://BUCKET",
-    help="Back up the volumes there every night. The whole [backup] table is shared.",
+    help="Back up everything there every night. The whole [backup] table is shared.",
 )  # fmt: skip
 @click.option(
     "--no-encryption", is_flag=True,
