@@ -97,6 +97,7 @@ class Writer:
         total = sum(usage.stored for usage in (totals.linked, totals.trashed, totals.unlinked))
         records = (part for space in CONTENT for part in _parts(moment, space, data=False))
         head.shared.extend(parallel(self._store_records, records, STREAMS))
+        monitor.report("data", done, total)
         chunks = _parts(moment, Space.FS_CHUNKS, data=True)
         for part, size in parallel(self._store_data, chunks, STREAMS):
             head.shared.append(part)

@@ -209,7 +209,7 @@ def test_damage_is_found_and_a_wrong_key_is_refused(store: Store, tmp_path: Path
     assert [volume["path"] for volume in store.ask("volume", "list")] == ["/disk"]
     store.run("backup", "restore", target, "disk", "disk", status=4)
     store.run("backup", "prune", target, made["id"])
-    made = store.ask("backup", "create", "disk", target)
+    made = store.ask("backup", "create", "disk", target, "--new-target")
     assert store.ask("backup", "verify", target, "--deep")["faults"] == []
     # What can be seen to be gone is written again.
     next((target / "pieces" / made["id"]).iterdir()).unlink()

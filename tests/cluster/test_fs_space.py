@@ -222,11 +222,11 @@ def test_the_cache_is_bounded_survives_a_remount_and_discards_damage(shares, tmp
     assert "does not contain the data" in refusal
 
 
-def test_a_backup_of_all_volumes_says_that_it_omits_file_systems(shares, tmp_path):
+def test_a_backup_of_all_volumes_saves_a_file_system_instead_of_its_volume(shares, tmp_path):
     shares.fs("create", "shared")
     shares.stack.create_volume("filesystems/shared/data-other", "1G")
-    done = shares.stack.copygate("backup", "run", "--target", tmp_path / "to", "--all-volumes")
-    assert "the file system shared is not backed up" in done.stdout + done.stderr
+    done = shares.stack.copygate_json("backup", "run", "--target", tmp_path / "to", "--all-volumes")
+    assert [*done["file_systems"]] == ["shared"]
     saved = shares.stack.copygate_json("backup", "list", tmp_path / "to")
     assert [one["volume"] for one in saved] == ["/filesystems/shared/data-other"]
 
@@ -292,7 +292,7 @@ def test_a_backup_shows_one_moment_of_a_changing_file_system(shares, stack_facto
         other.service().start()
         other.fs("restore", target, "shared", status=2)
         restore = ("restore", target, made[1], "copy", "--key-file", key, "--data", tmp_path / "o")
-        part = next(target.glob(f"*/*/{made[1]}/00000002"))
+        part = max(target.glob("*/*/parts-*/*-data"), key=lambda path: path.stat().st_size)
         whole = part.read_bytes()
         part.write_bytes(whole[:-1])
         other.fs(*restore, status=10)

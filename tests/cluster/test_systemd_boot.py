@@ -82,7 +82,9 @@ cd /run/systemd/system/copygate-backup.service.d
 printf '[Service]\\nReadWritePaths=/srv/backups\\n' > target.conf
 systemctl daemon-reload
 systemctl enable --now copygate-backup.timer
+systemctl start copygate-fs
 systemctl start copygate-backup
+copygate fs backups /srv/backups | grep shared
 copygate backup list /srv/backups | grep /projects/disk1
 runuser -u nobody -- grep 'run_failed{{.*}} 0' /var/lib/copygate-backup/copygate-backup.prom
 
