@@ -271,7 +271,7 @@ def test_verify_and_prune_need_no_cluster(volume: str, backups: Backups, tmp_pat
     assert [fault.backups for fault in found.faults] == [(second.id,)]
     assert offline.prune(second.id).size > len(CONTENT) // 2
     keys = ["deleted", "orphans", "bytes", "unfinished", "needed", "spared", "other_clusters"]
-    assert list(to_json(offline.check())) == keys
+    assert list(to_json(offline.check())) == [*keys, "file_systems"]
 
 
 def test_archived_objects_are_named_and_not_built_on(
