@@ -8,7 +8,8 @@ from gateway.mds.store import Space, Transaction, parse, put_record
 from gateway.mds.store.refusal import ClusterRefusalError
 from gateway.proto.conditions_pb2 import BackupTargetRecord, JobRecords
 
-PREFIX = b"backup-target/"
+PREFIX = b"used-target/"
+"""Not "backup...": a key that begins so marks a store that was restored from a backup."""
 TARGETS_MAX = 256
 """Of one user. The target that was used longest ago is forgotten."""
 RECORD_MAX = 8192
