@@ -215,6 +215,16 @@ def test_prune_deletes_only_this_clusters_backups_of_file_systems(session, job, 
     assert not (tmp_path / "to/filesystems").exists()
 
 
+def test_damaged_backup_does_not_displace_an_intact_one(session, job, tmp_path):
+    files, target = fs_backup.Backups(session, job.target), Backups(session, job.target)
+    files.create("shared", Monitor())
+    newest = files.create("shared", Monitor(), full=True)
+    victim = next(tmp_path.glob(f"to/filesystems/shared/parts-{newest.id}/*-data"))
+    victim.write_bytes(bytes(victim.stat().st_size))
+    assert not target.verify().ok
+    assert (target.prune(keep_last=1).deleted, files.prune(newest, 1)) == ((), ())
+
+
 def test_damaged_data_at_the_target_costs_only_its_files(shares, session, job, tmp_path):
     fs_backup.Backups(session, job.target).create("shared", Monitor())
     largest(parts(tmp_path)).write_bytes(b"bad")

@@ -25,7 +25,7 @@ type Rules = Sequence[SnapshotSchedule.Keep]
 def prune(repository: FsRepository, newest: Address, rules: Rules, last: int) -> list[Manifest]:
     """Applies the rules to the backups of `newest`'s file system. Returns those deleted."""
     found = repository.manifests(newest.file_system, skip=True)
-    if newest not in found:
+    if newest not in found or not _is_intact(repository, newest):
         return []
     doomed = _expired(found, newest, rules, last)
     _delete(repository, newest, doomed, dry_run=False)
@@ -62,6 +62,7 @@ class Pruning:
             for newest in {(a.file_system, a.origin): a for a in left}.values()
             if left[newest].get("cluster", "") == cluster
             and f"/{PREFIX}/{newest.file_system}" in paths
+            and _is_intact(self._repository, newest)
         }
 
     def delete(self, doomed: Mapping[Address, set[Address]], *, dry_run: bool) -> list[Found]:
@@ -99,7 +100,10 @@ def _delete(
     if not dry_run:
         repository.target.delete([found.name for found in first])
     objects = _objects(repository, newest)
-    staying = {*complete(objects), *(a for a in objects.values() if a > newest)} - doomed
+    finished, has = set(complete(objects)), repository.target.has
+    later = {a for a in objects.values() if a > newest} - finished
+    # In this order: a backup writes its manifest before it deletes its mark.
+    staying = (finished | {a for a in later if has(a.unfinished) or has(a.manifest)}) - doomed
     needed = {name for address in staying for name in _needs(repository, address)}
     unused = [
         found
@@ -109,6 +113,21 @@ def _delete(
     if not dry_run:
         repository.target.delete([found.name for found in unused])
     return first + unused
+
+
+def _is_intact(repository: FsRepository, address: Address) -> bool:
+    """As far as is known without reading its data. A damaged backup displaces no other."""
+    try:
+        parts = repository.head(address).shared
+    except StorageError:
+        return False
+    objects = repository.objects(address.file_system)
+    return all(
+        part.name in objects
+        and part.stored in (0, objects[part.name].size)
+        and part.name + DAMAGED not in objects
+        for part in parts
+    )
 
 
 def _is_same(one: Address, other: Address) -> bool:
