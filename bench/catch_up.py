@@ -28,6 +28,7 @@ from support.waiting import wait_until
 from targets import Target
 from window import Counters, settle
 
+from gateway.api.clones import Clones
 from gateway.api.snapshots import Snapshots
 
 _MIB, _GIB = 1 << 20, 1 << 30
@@ -231,6 +232,35 @@ def _deletion_bytes(folder: Path) -> int:
     if written == 0:
         raise RuntimeError(f"the kernel does not count the writes to the disk of {folder}")
     return written
+
+
+def _chunk_bytes(data: Path) -> int:
+    return sum(file.stat().st_blocks * 512 for file in data.glob("chunks/*/chunk_*"))
+
+
+def measure_catch_up_space(folder: Path) -> list[Target]:
+    """A clone is trimmed while a replica is away, for longer than the log reaches back."""
+    options = ("--wal-size", "16M")
+    with Stack(folder / "thin", replicas=3, chunkserver_options=options) as stack:
+        stack.create_volume("golden", "1G")
+        with stack.new_session() as session, session.core() as client:
+            Snapshots(session).create("golden@base")
+            Clones(session).create("golden@base", "vm")
+            stack.chunkservers[2].stop()
+            with client.open_volume("vm") as volume:
+                for offset in range(256 * _MIB, _GIB, _CHUNK):
+                    volume.trim(_CHUNK, offset)
+                for number in range(1600):
+                    volume.pwrite(os.urandom(64 << 10), number % 16 * _CHUNK)
+            stack.chunkservers[2].start()
+            wait_until(lambda: stack.chunkserver_metric("copied_bytes_total", 2), "a state copy")
+            check = partial(stack.copygate, "status", "--check", status=None)
+            wait_until(lambda: check().returncode == 0, "a healthy cluster", limits=5)
+        _checkpoint(stack)
+        source, _, copy = map(_chunk_bytes, stack.data_folders)
+    shutil.rmtree(stack.folder)
+    title = "space of a returning replica after a clone's trim / its source"
+    return [Target(title, 1.2, copy / source, False, "x", f"{copy >> 10} KiB for {source >> 10}")]
 
 
 def _describe(outage: _Outage) -> str:

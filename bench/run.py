@@ -26,7 +26,12 @@ import block_loads
 import compare_loads
 from availability import measure_availability, measure_pair_pauses
 from block import BlockBench
-from catch_up import measure_catch_up, measure_catch_up_rate, measure_pair_catch_up
+from catch_up import (
+    measure_catch_up,
+    measure_catch_up_rate,
+    measure_catch_up_space,
+    measure_pair_catch_up,
+)
 from checksums import compare_pair_writes, measure_checksums
 from compare import Comparison
 from csi import measure_csi
@@ -62,7 +67,7 @@ _PARTS = (*block_loads.PARTS, "random", "sequential", "up", "split", "windows", 
 _PARTS += ("csi", "ceph", "web", "status", "steady", "iscsi-copy", "iscsi-portal", "fio-engine")
 _PARTS += ("fs", "fs-large", "fs-names", "fs-s3", "fs-services", "last-release")
 _PARTS += ("replica-pauses", "replica-failover", "replica-idle", "replica-tls")  # parts of replicas
-_PARTS += ("witness", "witness-pauses", "witness-catch-up", "witness-writes")
+_PARTS += ("witness", "witness-pauses", "witness-catch-up", "witness-writes", "catch-up-space")
 _PARTS += ("rpc", "checksums", "rdma", "availability", "floating", "catch-up", *compare_loads.PARTS)
 
 
@@ -123,6 +128,7 @@ def measure_ratios(
         if not only or only & {"witness", part}:
             found += measure_pair()
     for part, measure_once in (
+        ("catch-up-space", measure_catch_up_space),
         ("floating", measure_floating),
         ("web", measure_web),
         ("status", measure_status),

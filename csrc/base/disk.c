@@ -6,6 +6,7 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <limits.h>
+#include <linux/fiemap.h>
 #include <linux/fs.h>
 #include <linux/magic.h>
 #include <pthread.h>
@@ -286,6 +287,34 @@ static enum cg_backing disk_backing(struct cg_disk *disk, int handle) {
                                                                       : CG_BACKING_ALLOCATED;
 }
 
+// SEEK_HOLE would take preallocated ranges for holes.
+static uint64_t disk_holes(struct cg_disk *disk, int handle, uint64_t offset, uint32_t count) {
+    (void)disk;
+    enum { UNIT = 4096, EXTENTS = 64 };
+    assert(count > 0 && count <= EXTENTS);
+    union {
+        struct fiemap map;
+        uint8_t room[sizeof(struct fiemap) + EXTENTS * sizeof(struct fiemap_extent)];
+    } query;
+    memset(&query, 0, sizeof(query));
+    query.map.fm_start = offset;
+    query.map.fm_length = (uint64_t)count * UNIT;
+    query.map.fm_extent_count = EXTENTS;
+    uint32_t extents = ioctl(handle, FS_IOC_FIEMAP, &query) == 0 ? query.map.fm_mapped_extents : 0;
+    uint64_t holes = UINT64_MAX >> (64 - count);
+    for (uint32_t i = 0; i < extents; i++) {
+        const struct fiemap_extent *extent = &query.map.fm_extents[i];
+        for (uint32_t at = 0; at < count; at++) {
+            uint64_t begin = offset + (uint64_t)at * UNIT;
+            if (begin + UNIT > extent->fe_logical &&
+                begin < extent->fe_logical + extent->fe_length) {
+                holes &= ~(UINT64_C(1) << at);
+            }
+        }
+    }
+    return holes;
+}
+
 static int disk_truncate(struct cg_disk *disk, int handle, uint64_t length) {
     (void)disk;
     int status;
@@ -401,6 +430,7 @@ static const struct cg_disk_ops real_disk_ops = {
     .list = disk_list,
     .size = disk_size,
     .backing = disk_backing,
+    .holes = disk_holes,
     .truncate = disk_truncate,
     .allocate = disk_allocate,
     .read = disk_read,

@@ -49,6 +49,9 @@ struct cg_disk_ops {
                 int (*each)(void *context, const char *name), void *context);
     int64_t (*size)(struct cg_disk *disk, int handle);
     enum cg_backing (*backing)(struct cg_disk *disk, int handle);
+    // Bit i: the file system has no space allocated for the i-th 4 KiB from `offset` on, or cannot
+    // tell. `count` is 1 to 64.
+    uint64_t (*holes)(struct cg_disk *disk, int handle, uint64_t offset, uint32_t count);
     int (*truncate)(struct cg_disk *disk, int handle, uint64_t length);
     int (*allocate)(struct cg_disk *disk, int handle, uint64_t offset, uint64_t length);
     // Blocking, for start-up and rare work. A short read means the end of the file.

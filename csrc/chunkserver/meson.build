@@ -112,4 +112,4 @@ defect_sources = files(
   'chunks/shadow_swap.c', 'chunks/repack.c', 'chunks/load.c')
 catch_up_defect_sources = files(
   'copyset/changes.c', 'recovery/chunk_pull.c', 'recovery/pull_piece.c', 'recovery/pull_prune.c',
-  'recovery/snapshot_chunk.c')
+  'recovery/serve_blocks.c', 'recovery/snapshot_chunk.c')

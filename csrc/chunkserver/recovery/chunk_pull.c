@@ -62,6 +62,18 @@ static void submit(struct cg_chunk_pull *pull, void (*call)(struct cg_file_op *o
 
 // ---- Finishing
 
+// A hole does not make a file longer, and what is behind its end would count as lost.
+static int reach_sparse_end(const struct cg_chunk_pull *pull) {
+    struct cg_disk *disk = pull->recovery->store->disk;
+    int handle = pull->old != NULL ? pull->old->handle : pull->file.handle;
+    int64_t size = disk->ops->size(disk, handle);
+    if (size < 0) {
+        return (int)size;
+    }
+    return (uint64_t)size < pull->sparse_end ? disk->ops->truncate(disk, handle, pull->sparse_end)
+                                             : 0;
+}
+
 static void finish_call(struct cg_file_op *op) {
     struct cg_chunk_pull *pull = CG_CONTAINER_OF(op, struct cg_chunk_pull, op);
     struct cg_chunk_header header = {
@@ -77,6 +89,10 @@ static void finish_call(struct cg_file_op *op) {
     };
     if (pull->copying != 0 && pull->damaged > 0) {
         header.complete = (struct cg_chunk_complete){0}; // the next attempt may get good blocks
+    }
+    op->result = reach_sparse_end(pull);
+    if (op->result != 0) {
+        return;
     }
     op->result = pull->old != NULL ? cg_old_file_write_metadata(pull->old, &header, pull->allocated,
                                                                 pull->crc, &pull->versions)
@@ -239,6 +255,7 @@ static void begun(struct cg_file_op *op) {
 }
 
 // The blocks that the copy adds to the disk. With snapshots, a changed block may keep its old data.
+// Zeros may be sparse, so they count only when they arrive as data.
 static uint32_t new_blocks(const struct cg_chunk_pull *pull) {
     uint32_t count = 0;
     for (unsigned i = 0; i < CG_BLOCKMAP_BYTES; i++) {
@@ -246,15 +263,14 @@ static uint32_t new_blocks(const struct cg_chunk_pull *pull) {
         unsigned reused = pull->info.versions ? 0 : pull->allocated[i];
         count += (uint32_t)__builtin_popcount(wanted & ~reused);
     }
-    return count;
+    return count > pull->info.zeros ? count - pull->info.zeros : 0;
 }
 
-// For its metadata and its blocks, besides what is kept back. Overwrites need none.
-static bool has_space(const struct cg_chunk_pull *pull) {
+bool cg_pull_has_room(const struct cg_chunk_pull *pull, uint32_t blocks) {
     struct cg_store *store = pull->recovery->store;
-    uint64_t needed = (uint64_t)new_blocks(pull) * CG_BLOCK_SIZE;
+    uint64_t needed = (uint64_t)blocks * CG_BLOCK_SIZE;
     if (pull->old != NULL && needed == 0) {
-        return true;
+        return true; // overwrites need none
     }
     cg_space_look(store);
     uint64_t room = pull->follows ? cg_space_room_to_follow(store) : cg_space_room(store);
@@ -262,7 +278,7 @@ static bool has_space(const struct cg_chunk_pull *pull) {
 }
 
 static void begin(struct cg_chunk_pull *pull) {
-    if (!has_space(pull)) {
+    if (!cg_pull_has_room(pull, new_blocks(pull))) {
         cg_pull_fail(pull, -ENOSPC);
     }
     if (pull->old != NULL || pull->stopping) {
@@ -280,6 +296,7 @@ void cg_chunk_pull_start(struct cg_chunk_pull *pull) {
     pull->next = 0;
     pull->damaged = 0;
     pull->received = 0;
+    pull->sparse_end = 0;
     pull->freed_count = 0;
     pull->versioned = false;
     pull->incarnation = source_incarnation(pull);

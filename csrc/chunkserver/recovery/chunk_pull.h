@@ -37,6 +37,8 @@ struct cg_pull_piece {
     struct cg_replica_call call;
     uint8_t head[CG_BLOCKS_HEAD_MAX];
     struct cg_blocks_head got;
+    uint64_t sparse;  // blocks of the answer that are allocated zeros, and are to take no space
+    uint32_t punched; // blocks of the answer, from the first on, whose holes are made
     struct cg_buffer *buffer;
     struct cg_file_op op;
 };
@@ -78,6 +80,7 @@ struct cg_chunk_pull {
     unsigned busy;
     uint32_t received;    // blocks
     uint32_t damaged;     // blocks that the source's copy has damaged, too
+    uint64_t sparse_end;  // bytes: the file must reach behind its last sparse block
     bool versioned;       // blocks were copied with their versions
     uint32_t incarnation; // of the source, when the pull began
     struct cg_replica_call call;
@@ -99,6 +102,9 @@ void cg_chunk_pull_free(struct cg_chunk_pull *pull);
 void cg_chunk_pull_start(struct cg_chunk_pull *pull);
 // Ends with -ECANCELED soon, unless it is as good as done.
 void cg_chunk_pull_cancel(struct cg_chunk_pull *pull);
+
+// Whether the disk has room for so many more blocks and the metadata, besides what is kept back.
+bool cg_pull_has_room(const struct cg_chunk_pull *pull, uint32_t blocks);
 
 // ---- pull_piece.c, for chunk_pull.c
 

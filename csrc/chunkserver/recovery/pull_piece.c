@@ -99,57 +99,81 @@ static struct cg_version *wanted_old(const struct cg_pull_piece *piece, uint32_t
                : NULL;
 }
 
+static uint64_t offset_of(const struct cg_pull_piece *piece, uint32_t i) {
+    return cg_region_offset(piece->pull->recovery->store->format.chunk_size, piece->region[i],
+                            piece->first + i);
+}
+
+static bool is_sparse(const struct cg_pull_piece *piece, uint32_t i) {
+    return (piece->sparse >> i & 1U) && piece->region[i] < CG_REGIONS_MAX;
+}
+
 static void note_blocks(const struct cg_pull_piece *piece) {
     struct cg_chunk_pull *pull = piece->pull;
     for (uint32_t i = 0; i < piece->count; i++) {
         uint32_t block = piece->first + i;
-        bool there = (piece->got.mask >> i & 1U) != 0;
+        bool sparse = is_sparse(piece, i);
+        bool there = sparse || (piece->got.mask >> i & 1U) != 0;
+        uint32_t crc = sparse ? CG_ZERO_BLOCK_CRC : piece->got.crc[i];
         struct cg_version *old = wanted_old(piece, i);
         if (old != NULL) {
             old->hole = !there;
-            old->crc = piece->got.crc[i];
+            old->crc = crc;
         } else if (there && piece->snapshot == 0) {
             cg_blockmap_set(pull->allocated, block, 1);
-            pull->crc[block] = piece->got.crc[i];
+            pull->crc[block] = crc;
+        } else if (piece->snapshot == 0) {
+            cg_blockmap_clear(pull->allocated, block, 1);
+        }
+        if (sparse && offset_of(piece, i) >= pull->sparse_end) {
+            pull->sparse_end = offset_of(piece, i) + CG_BLOCK_SIZE;
         }
     }
 }
 
 static void written(struct cg_file_op *op);
 
+// Where holes cannot be made, trimmed blocks keep their space and read as zeros all the same.
+// Sparse blocks are read from the file, so they need a new one.
 static void punched(struct cg_file_op *op) {
-    // Where holes cannot be made the space stays in use; the blocks read as zeros all the same.
-    op->result = op->result == -EOPNOTSUPP || op->result == -ENOSYS ? 0 : op->result;
+    struct cg_pull_piece *piece = CG_CONTAINER_OF(op, struct cg_pull_piece, op);
+    if (op->result == -EOPNOTSUPP || op->result == -ENOSYS) {
+        op->result = 0;
+        if (piece->sparse != 0) {
+            cg_pull_fail(piece->pull, -EUCLEAN);
+        }
+    }
     written(op);
 }
 
-static bool is_trimmed(const struct cg_pull_piece *piece, uint32_t i) {
-    return piece->snapshot == 0 && !(piece->got.mask >> i & 1U) &&
-           cg_blockmap_test(piece->pull->allocated, piece->first + i);
+// The cell may have data here, and takes no space at the source.
+static bool needs_hole(const struct cg_pull_piece *piece, uint32_t i) {
+    bool trimmed = piece->snapshot == 0 && !(piece->got.mask >> i & 1U) &&
+                   cg_blockmap_test(piece->pull->allocated, piece->first + i);
+    return piece->pull->old != NULL && (trimmed || is_sparse(piece, i));
 }
 
-// Frees the next run of blocks that have data here and none at the source. False: there is none.
+// Frees the next run of such cells. False: there is none.
 static bool punch_next(struct cg_pull_piece *piece) {
     struct cg_chunk_pull *pull = piece->pull;
     struct cg_store *store = pull->recovery->store;
-    uint32_t i = 0;
-    while (i < piece->count && !is_trimmed(piece, i)) {
+    uint32_t i = piece->punched;
+    while (i < piece->count && !needs_hole(piece, i)) {
         i++;
     }
     uint32_t end = i;
-    while (end < piece->count && is_trimmed(piece, end) && piece->region[end] == piece->region[i]) {
+    while (end < piece->count && needs_hole(piece, end) && piece->region[end] == piece->region[i]) {
         end++;
     }
     if (end == i) {
         return false;
     }
-    assert(pull->old != NULL);
-    cg_blockmap_clear(pull->allocated, piece->first + i, end - i);
+    piece->punched = end;
     piece->op = (struct cg_file_op){
         .opcode = CG_FILE_FALLOCATE,
         .fd = pull->old->handle,
         .mode = CG_PUNCH_HOLE,
-        .offset = cg_region_offset(store->format.chunk_size, piece->region[i], piece->first + i),
+        .offset = offset_of(piece, i),
         .length = (uint64_t)(end - i) * CG_BLOCK_SIZE,
         .done = punched,
     };
@@ -179,7 +203,25 @@ static void written(struct cg_file_op *op) {
     piece_over(piece);
 }
 
+// The blocks of the answer that replace no data here.
+static uint32_t new_blocks(const struct cg_pull_piece *piece) {
+    const struct cg_chunk_pull *pull = piece->pull;
+    uint32_t count = 0;
+    for (uint32_t i = 0, block = piece->first; i < piece->count; i++, block++) {
+        bool replaces = !piece->versioned && cg_blockmap_test(pull->allocated, block) &&
+                        pull->crc[block] != CG_ZERO_BLOCK_CRC;
+        count += (piece->got.mask >> i & 1U) && !replaces;
+    }
+    return count;
+}
+
 static void write_piece(struct cg_pull_piece *piece) {
+    if (piece->pull->info.zeros > 0 && !cg_pull_has_room(piece->pull, new_blocks(piece))) {
+        cg_pull_fail(piece->pull, -ENOSPC); // the check at the beginning has left the zeros out
+        piece_over(piece);
+        return;
+    }
+    piece->punched = 0;
     // Not on the pool's thread: other windows make the table longer meanwhile.
     const struct cg_versions *versions = &piece->pull->versions;
     for (uint32_t i = 0; i < piece->count; i++) {
@@ -271,6 +313,10 @@ static int take_blocks(struct cg_pull_piece *piece, bool damaged) {
     uint32_t head = cg_blocks_head_size(piece->count);
     if (piece->call.received < head ||
         cg_blocks_head_decode(piece->head, piece->count, &piece->got) != 0) {
+        return -EBADMSG;
+    }
+    piece->sparse = piece->call.reply.sparse;
+    if ((piece->sparse & piece->got.mask) != 0) {
         return -EBADMSG;
     }
     uint32_t length = piece->call.received - head;
@@ -383,6 +429,8 @@ static void ask(struct cg_pull_piece *piece) {
         .since = pull->since,
         .has_wanted = piece->snapshot != 0,
         .wanted = piece->wanted >> skipped,
+        .has_sparse = true,
+        .sparse = true,
     };
     piece->call.iov[0] = (struct iovec){piece->head, cg_blocks_head_size(piece->count)};
     piece->call.iov[1] = (struct iovec){piece->buffer->data, length};

@@ -234,6 +234,7 @@ static void info_came(struct cg_replica_call *call) {
         cg_chunk_info_decode(repair->record, &info);
         info.place = call->reply.places_count == 1 ? call->reply.places[0] : 0;
         cg_born_decode(call->reply.born_count == 1 ? call->reply.born[0] : 0, &info);
+        info.zeros = call->reply.zeros_count == 1 ? call->reply.zeros[0] : 0;
         if (info.id == repair->chunk_id) {
             pull_chunk(repair, &info);
         } else {

@@ -92,6 +92,7 @@ struct page {
     struct cg_parcel *parcel;
     uint64_t places[CG_ANSWER_CHUNKS_MAX];
     uint64_t born[CG_ANSWER_CHUNKS_MAX];
+    uint32_t zeros[CG_ANSWER_CHUNKS_MAX];
     uint64_t missing[CG_ANSWER_MISSING_MAX];
     uint32_t missing_count;
     uint64_t gone[CG_ANSWER_CHUNKS_MAX];
@@ -127,11 +128,13 @@ static bool page_step(struct page *page) {
             .last_id = page->covered > 0 ? send->ids[at - 1] : 0,
             .places_count = (pb_size_t)page->records,
             .born_count = (pb_size_t)page->records,
+            .zeros_count = (pb_size_t)page->records,
             .missing_count = (pb_size_t)page->missing_count,
             .gone_count = (pb_size_t)page->gone_count,
         };
         memcpy(reply.places, page->places, page->records * sizeof(reply.places[0]));
         memcpy(reply.born, page->born, page->records * sizeof(reply.born[0]));
+        memcpy(reply.zeros, page->zeros, page->records * sizeof(reply.zeros[0]));
         memcpy(reply.missing, page->missing, page->missing_count * sizeof(reply.missing[0]));
         memcpy(reply.gone, page->gone, page->gone_count * sizeof(reply.gone[0]));
         page_end(page, &reply);
@@ -175,6 +178,7 @@ static void metadata_read(void *user, const struct cg_read_result *result) {
         cg_chunk_info_encode(&info,
                              page->parcel->bytes + (size_t)page->records * CG_CHUNK_INFO_SIZE);
         page->born[page->records] = cg_born_encode(&info);
+        page->zeros[page->records] = info.zeros;
         page->places[page->records++] = info.place;
     } else if (chunk != NULL && chunk->doubtful) {
         // The deletion may need the member that copies, to be committed.

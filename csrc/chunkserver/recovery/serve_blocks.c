@@ -8,6 +8,7 @@
 #include <string.h>
 
 #include "base/crc32c.h"
+#include "chunkserver/log/defect.h"
 #include "chunkserver/recovery/state.h"
 
 #define WAITING_MAX 256U // requests for blocks; more are to come later
@@ -44,6 +45,7 @@ struct blocks {
     uint64_t member;
     bool versions;
     bool with_versions;
+    bool sparse;
     enum cg_urgency urgency;
 };
 _Static_assert(sizeof(struct blocks) <= CG_SERVER_SCRATCH, "it fits into the scratch");
@@ -61,6 +63,11 @@ void cg_serve_describe(const struct cg_chunk *chunk, uint64_t sn, struct cg_chun
     out->versions = chunk->versions.used > 0;
     out->applied_index = chunk->applied_index;
     memcpy(out->allocated, chunk->slot->allocated, sizeof(out->allocated));
+    out->zeros = 0;
+    for (uint32_t block = 0; block < CG_BLOCKMAP_BLOCKS; block++) {
+        out->zeros +=
+            chunk->slot->crc[block] == CG_ZERO_BLOCK_CRC && cg_blockmap_test(out->allocated, block);
+    }
 }
 
 static void answer_record(struct cg_server_request *request, const struct cg_chunk *chunk,
@@ -77,7 +84,9 @@ static void answer_record(struct cg_server_request *request, const struct cg_chu
                                 .places_count = 1,
                                 .places = {info.place},
                                 .born_count = 1,
-                                .born = {cg_born_encode(&info)}};
+                                .born = {cg_born_encode(&info)},
+                                .zeros_count = 1,
+                                .zeros = {info.zeros}};
     struct iovec iov = {parcel->bytes, CG_CHUNK_INFO_SIZE};
     cg_serve_answer_bytes(request, &reply, &iov, 1, parcel);
 }
@@ -94,6 +103,42 @@ static bool has_data(const struct cg_chunk *chunk, uint32_t block, uint64_t snap
     }
     *crc = chunk->slot->crc[block];
     return cg_blockmap_test(chunk->slot->allocated, block);
+}
+
+// Other data can have the checksum of zeros.
+static bool is_zeros(const uint8_t *data, uint32_t crc) {
+    return crc == CG_ZERO_BLOCK_CRC &&
+           (CG_DEFECT(ZEROS_BY_CHECKSUM) ||
+            (data[0] == 0 && !memcmp(data, data + 1, CG_BLOCK_SIZE - 1)));
+}
+
+// The requested blocks that are allocated, hold zeros and take no space, as after a clone's trim.
+// Only the file system can tell them from preallocated blocks.
+static uint64_t find_sparse(const struct blocks *blocks, struct cg_chunk *chunk,
+                            const uint8_t *data) {
+    const struct cg_store *store = chunk->copyset->store;
+    uint64_t shown = blocks->snapshot != 0 ? blocks->snapshot : CG_SHOWS_PRESENT;
+    uint64_t sparse = 0, holes = 0;
+    uint8_t looked_at = CG_REGIONS_MAX; // the region that `holes` describes
+    for (uint32_t at = 0; at < blocks->count; at++) {
+        uint32_t crc;
+        if (!(blocks->wanted >> at & 1U) ||
+            !has_data(chunk, blocks->first + at, blocks->snapshot, &crc) ||
+            !is_zeros(data + (size_t)at * CG_BLOCK_SIZE, crc)) {
+            continue;
+        }
+        uint8_t region = cg_versions_find(&chunk->versions, blocks->first + at, shown).region;
+        if (region != looked_at) {
+            uint64_t offset = cg_region_offset(store->format.chunk_size, region, blocks->first);
+            holes = cg_chunk_open(chunk, false) != 0 || CG_DEFECT(ZEROS_BY_CHECKSUM)
+                        ? UINT64_MAX
+                        : store->disk->ops->holes(store->disk, chunk->file->handle, offset,
+                                                  blocks->count);
+            looked_at = region;
+        }
+        sparse |= holes & UINT64_C(1) << at;
+    }
+    return CG_DEFECT(SPARSE_COPIED_AS_DATA) ? 0 : sparse;
 }
 
 static void answer_versions(struct cg_server_request *request, const struct cg_chunk *chunk) {
@@ -121,7 +166,7 @@ static uint32_t answer_crc(const struct cg_blocks_head *head, const uint8_t *enc
 }
 
 // `data` NULL: the block, one alone, is damaged.
-static void answer_blocks(struct cg_server_request *request, const struct cg_chunk *chunk,
+static void answer_blocks(struct cg_server_request *request, struct cg_chunk *chunk,
                           const uint8_t *data, struct cg_buffer *buffer) {
     const struct blocks *blocks = blocks_of(request);
     struct cg_blocks_head head = {0};
@@ -136,8 +181,9 @@ static void answer_blocks(struct cg_server_request *request, const struct cg_chu
     }
     struct iovec iov[1 + CG_ANSWER_BLOCKS_MAX / 2 + 1] = {{parcel->bytes, size}};
     int count = 1;
+    uint64_t sparse = blocks->sparse && data != NULL ? find_sparse(blocks, chunk, data) : 0;
     for (uint32_t at = 0; at < blocks->count; at++) {
-        if (!(blocks->wanted >> at & 1U) ||
+        if (!((blocks->wanted & ~sparse) >> at & 1U) ||
             !has_data(chunk, blocks->first + at, blocks->snapshot, &head.crc[at])) {
             continue;
         }
@@ -166,6 +212,8 @@ static void answer_blocks(struct cg_server_request *request, const struct cg_chu
         .torn = !cg_copyset_recovered(chunk->copyset),
         .has_versioned = chunk->versions.used > 0,
         .versioned = chunk->versions.used > 0,
+        .has_sparse = sparse != 0,
+        .sparse = sparse,
     };
     if (records > 0 && blocks->since != 0 &&
         cg_changes_of_chunk(&chunk->copyset->changes, chunk->id, blocks->since, blocks->first,
@@ -188,8 +236,7 @@ static void blocks_read(void *user, const struct cg_read_result *result) {
     struct cg_recovery *recovery = cg_recovery_of(request);
     const struct blocks *blocks = blocks_of(request);
     struct cg_copyset *copyset = cg_copyset_of_group(recovery->store, blocks->group);
-    const struct cg_chunk *chunk =
-        copyset != NULL ? cg_chunk_find(copyset, blocks->chunk_id) : NULL;
+    struct cg_chunk *chunk = copyset != NULL ? cg_chunk_find(copyset, blocks->chunk_id) : NULL;
     bool in_memory = chunk != NULL && chunk->state == CG_CHUNK_READY && chunk->exists;
     switch (result->status) {
     case CG_STATUS(SUCCESS):
@@ -314,6 +361,7 @@ void cg_serve_blocks(struct cg_recovery *recovery, struct cg_copyset *copyset,
         .member = asked->from,
         .versions = asked->versions,
         .with_versions = asked->with_versions,
+        .sparse = asked->sparse,
         .urgency = asked->urgency < CG_URGENCY_HURRIES ? (enum cg_urgency)asked->urgency
                                                        : CG_URGENCY_HURRIES,
     };

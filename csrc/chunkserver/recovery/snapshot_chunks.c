@@ -39,6 +39,7 @@ static int take_records(struct cg_snapshot_receive *receive, const struct cg_rep
         cg_chunk_info_decode(receive->records + (size_t)i * CG_CHUNK_INFO_SIZE, chunk);
         chunk->place = reply->places_count == count ? reply->places[i] : 0;
         cg_born_decode(reply->born_count == count ? reply->born[i] : 0, chunk);
+        chunk->zeros = reply->zeros_count == count ? reply->zeros[i] : 0;
         bool ascends = i > 0 ? chunk->id > receive->page[i - 1].id
                              : receive->position == 0 || chunk->id > receive->walk.last_id;
         if (!ascends || chunk->id > reply->last_id) {

@@ -22,6 +22,7 @@ void cg_chunk_info_decode(const uint8_t in[CG_CHUNK_INFO_SIZE], struct cg_chunk_
     chunk->file_id = cg_get_u64(in + 16);
     chunk->applied_index = cg_get_u64(in + 24);
     chunk->place = 0;
+    chunk->zeros = 0;
     cg_born_decode(0, chunk);
     memcpy(chunk->allocated, in + 32, sizeof(chunk->allocated));
 }

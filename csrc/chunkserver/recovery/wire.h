@@ -7,6 +7,7 @@
 // u64 applied index, the bitmap of allocated blocks (512 bytes).
 // CopyBlocks: u64 mask, bit i for block first + i: allocated; u32 CRC-32C of each of the `count`
 // blocks, 0 for those that are not allocated, u32 zero if count is odd; then the allocated blocks.
+// Blocks that the reply calls `sparse` count as not allocated here.
 // Of a damaged block (one alone, COPY_DAMAGED) the blocks are left out.
 // CopyBlocks of versions: records as in a chunk file's table (docs/internals/formats.md). With
 // `with_versions` they follow the blocks, and describe the same moment.
@@ -38,6 +39,7 @@ struct cg_chunk_info {
     uint64_t place;   // in that volume (chunks/format.h): in the reply's message, not in the record
     uint64_t born;    // of its versions (chunks/versions.h); likewise, as the next
     bool versions;    // blocks have some
+    uint32_t zeros;   // allocated blocks that may be sparse
     uint64_t applied_index;
     uint8_t allocated[CG_BLOCKMAP_BYTES];
 };

@@ -61,6 +61,20 @@ static void a_missing_folder_is_enoent(void **state) {
     assert_int_equal(cg_disk_open("/proc/self/exe", f->reactor, &disk), -ENOTDIR);
 }
 
+// A file system that cannot tell reports only holes.
+static void preallocated_blocks_are_no_holes(void **state) {
+    struct fixture *f = *state;
+    const struct cg_disk_ops *ops = f->disk->ops;
+    int handle = ops->open(f->disk, "file", O_RDWR | O_CREAT);
+    assert_int_equal(ops->truncate(f->disk, handle, 64U << 20), 0);
+    assert_int_equal(ops->holes(f->disk, handle, 0, 64), UINT64_MAX);
+    assert_int_equal(ops->write(f->disk, handle, "x", 1, 2 * 4096), 1);
+    assert_int_equal(ops->allocate(f->disk, handle, 4 * 4096, 2 * 4096), 0);
+    uint64_t holes = ops->holes(f->disk, handle, 4096, 8);
+    assert_true(holes == 0xe5 || holes == 0xff);
+    ops->close(f->disk, handle);
+}
+
 static void what_is_written_is_read(void **state) {
     struct fixture *f = *state;
     const struct cg_disk_ops *ops = f->disk->ops;
@@ -275,6 +289,7 @@ int main(void) {
         cmocka_unit_test_setup_teardown(a_folder_has_one_owner, setup, teardown),
         cmocka_unit_test_setup_teardown(a_missing_folder_is_enoent, setup, teardown),
         cmocka_unit_test_setup_teardown(what_is_written_is_read, setup, teardown),
+        cmocka_unit_test_setup_teardown(preallocated_blocks_are_no_holes, setup, teardown),
         cmocka_unit_test_setup_teardown(cached_reads_are_all_or_again, setup, teardown),
         cmocka_unit_test_setup_teardown(folders_are_made_listed_and_synced, setup, teardown),
         cmocka_unit_test_setup_teardown(space_is_told, setup, teardown),

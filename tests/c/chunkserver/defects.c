@@ -52,6 +52,8 @@ static const char *const descriptions[CG_DEFECTS_END] = {
     [CG_DEFECT_PRUNE_SKIPPED] = "a replica keeps the versions of a deleted snapshot",
     [CG_DEFECT_VERSIONS_COPIED_AGAIN] = "a copy fetches versions that the replica has",
     [CG_DEFECT_NEW_NUMBERS_IGNORED] = "a copy mixes versions from before and after a renumbering",
+    [CG_DEFECT_SPARSE_COPIED_AS_DATA] = "a copy stores a clone's trimmed blocks as data",
+    [CG_DEFECT_ZEROS_BY_CHECKSUM] = "a copy makes a hole of each block with the checksum of zeros",
 };
 
 static bool passes(void (*run_seed)(uint64_t seed), uint64_t seed, enum cg_store_defect defect) {

@@ -28,6 +28,8 @@
 #define CLIENT    77U
 #define VOLUME    5U
 
+#define LIKE_ZEROS (UINT64_C(1) << 63) // in a stamp: its blocks have the checksum of zeros
+
 // ---- Chance
 
 static uint64_t next_random(struct replicamodel *model) {
@@ -532,6 +534,14 @@ void model_found(struct replicamodel *model) {
     }
 }
 
+void model_found_pair(struct replicamodel *model) {
+    const uint64_t founders[] = {1, 2};
+    for (unsigned at = 0; at < 2; at++) {
+        model_start(model, at);
+        add(model, at, founders, 2);
+    }
+}
+
 // What a process that died leaves behind is dropped as it is: its memory, too.
 void model_crash(struct replicamodel *model, unsigned at, enum simdisk_crash mode) {
     struct member *member = &model->member[at];
@@ -753,7 +763,11 @@ static void fill(uint8_t *block, uint64_t stamp, unsigned chunk, unsigned at) {
         memcpy(block + i, &head, 8);
         memcpy(block + i + 8, &place, 8);
     }
-    if (stamp % 8 != 0) {
+    if (stamp & LIKE_ZEROS) {
+        static const uint8_t zeros[CG_BLOCK_SIZE - 4];
+        cg_put_u32(block + sizeof(zeros),
+                   cg_crc32c(0, block, sizeof(zeros)) ^ cg_crc32c(0, zeros, sizeof(zeros)));
+    } else if (stamp % 8 != 0) {
         cg_put_u32(block + CG_BLOCK_SIZE - 4, cg_crc32c(0, block, CG_BLOCK_SIZE - 4));
     }
 }
@@ -904,7 +918,9 @@ static void begin(struct replicamodel *model, enum cg_op_kind kind, unsigned chu
         op->stamp = ++model->sequence;
         list_snapshots(model, op->snapshots);
         op->mutation = (struct cg_mutation){
-            .kind = kind,
+            .kind = model->clone && kind == CG_MUTATE_TRIM ? CG_MUTATE_ZERO : kind,
+            .clone = model->clone,
+            .no_hole = kind == CG_MUTATE_ZERO,
             .has_client = true,
             .chunk_id = chunk,
             .file_id = VOLUME,
@@ -921,6 +937,7 @@ static void begin(struct replicamodel *model, enum cg_op_kind kind, unsigned chu
             .done = answered,
             .user = op,
         };
+        op->stamp |= model->clone && op->stamp % 8 == 1 ? LIKE_ZEROS : 0;
         if (kind == CG_MUTATE_PRUNE && (model->prune.chunks >> chunk & 1U)) {
             take_prune(model, op);
         }
@@ -977,6 +994,11 @@ void model_delete(struct replicamodel *model, unsigned chunk) {
 void model_trim(struct replicamodel *model, unsigned chunk, unsigned first, unsigned count) {
     model_drain(model);
     begin(model, CG_MUTATE_TRIM, chunk, first, count);
+}
+
+void model_preallocate(struct replicamodel *model, unsigned chunk) {
+    model_drain(model);
+    begin(model, CG_MUTATE_ZERO, chunk, 0, CHUNK_BLOCKS);
 }
 
 void model_overwrite(struct replicamodel *model, unsigned chunk, unsigned blocks) {

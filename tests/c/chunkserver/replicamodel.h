@@ -79,7 +79,8 @@ struct replicamodel {
     uint64_t expected[CHUNKS][CHUNK_BLOCKS]; // stamp; 0: zeros
     bool locked[CHUNKS][CHUNK_BLOCKS];       // by an operation under way
     uint64_t sn;                             // the volume's
-    bool with_snapshots;                     // some are taken and deleted between operations
+    bool clone;          // trims leave sparse zeros, and some data has the checksum of zeros
+    bool with_snapshots; // some are taken and deleted between operations
     struct replica_snapshot snapshot[SNAPSHOTS];
     unsigned snapshot_count;
     unsigned snapshots_max;
@@ -107,6 +108,8 @@ uint64_t model_pick(struct replicamodel *model, uint64_t below);
 // ---- Members. The first three found the copyset
 
 void model_found(struct replicamodel *model);
+// Only the first two.
+void model_found_pair(struct replicamodel *model);
 // A blank one in the place of a member that is down, under a new id.
 void model_wipe(struct replicamodel *model, unsigned at);
 void model_start(struct replicamodel *model, unsigned at);
@@ -136,6 +139,8 @@ void model_mutate(struct replicamodel *model);
 void model_write(struct replicamodel *model, unsigned chunk, unsigned block);
 void model_delete(struct replicamodel *model, unsigned chunk);
 void model_trim(struct replicamodel *model, unsigned chunk, unsigned first, unsigned count);
+// Writes zeros that keep their space.
+void model_preallocate(struct replicamodel *model, unsigned chunk);
 // Writes eighths of the chunk sequentially, until the first `blocks` are covered.
 void model_overwrite(struct replicamodel *model, unsigned chunk, unsigned blocks);
 // Writes a part of a block at the leader, with what is there already. True if that was done.

@@ -252,6 +252,21 @@ static enum cg_backing sim_backing(struct cg_disk *disk, int handle) {
     return CG_BACKING_ALLOCATED; // a file takes as much space as it is long
 }
 
+static uint64_t sim_holes(struct cg_disk *disk, int handle, uint64_t offset, uint32_t count) {
+    const struct inode *inode = simdisk_handle(sim_of(disk), handle)->inode;
+    uint64_t holes = 0;
+    for (uint32_t i = 0; i < count; i++, offset += 4096) {
+        holes |= (uint64_t)(offset >= inode->size || !inode->backed[offset / 4096]) << i;
+    }
+    return holes;
+}
+
+static void set_backed(struct inode *inode, uint64_t offset, uint64_t length, bool backed) {
+    for (uint64_t at = offset / 4096; at * 4096 < offset + length; at++) {
+        inode->backed[at] = backed;
+    }
+}
+
 static int sim_truncate(struct cg_disk *disk, int handle, uint64_t length) {
     struct simdisk *sim = sim_of(disk);
     struct inode *inode = simdisk_handle(sim, handle)->inode;
@@ -348,6 +363,7 @@ static int take_write_error(struct simdisk *sim) {
 // Makes a write visible, whole or in part, and leaves it on the unsynced list.
 static void write_visible(struct simdisk *sim, struct inode *inode, struct unsynced *write) {
     memcpy(inode->seen + write->offset, write->data, write->length);
+    set_backed(inode, write->offset, write->length, true);
     cg_list_push_back(&inode->unsynced, &write->node);
     (void)sim;
 }
@@ -512,6 +528,7 @@ static const struct cg_disk_ops sim_ops = {
     .list = sim_list,
     .size = sim_size,
     .backing = sim_backing,
+    .holes = sim_holes,
     .truncate = sim_truncate,
     .allocate = sim_allocate,
     .read = sim_read,
@@ -596,6 +613,9 @@ static void perform(struct simdisk *sim, struct cg_file_op *op) {
             memset(zeros->data, 0, length);
             int64_t n = simdisk_write_at(sim, h, zeros, false);
             op->result = n < 0 ? n : 0;
+            if (n > 0 && (op->mode & FALLOC_FL_PUNCH_HOLE) != 0) {
+                set_backed(h->inode, op->offset, length, false);
+            }
         }
         break;
     case CG_FILE_SYNC_RANGE:

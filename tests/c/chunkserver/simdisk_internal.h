@@ -29,6 +29,7 @@ struct inode {
     uint8_t *seen;
     uint8_t *durable;
     uint64_t *sector_order; // of the write that each durable sector holds
+    bool *backed;           // for each 4 KiB: written, and not made a hole since; outlasts a crash
     struct cg_list unsynced;
     struct cg_list lost;
 };

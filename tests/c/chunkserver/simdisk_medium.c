@@ -40,6 +40,7 @@ void simdisk_inode_unref(struct inode *inode) {
     free(inode->seen);
     free(inode->durable);
     free(inode->sector_order);
+    free(inode->backed);
     free(inode);
 }
 
@@ -65,6 +66,8 @@ static void inode_reserve(const struct simdisk *sim, struct inode *inode, uint64
     memset(inode->seen + inode->capacity, 0, capacity - inode->capacity);
     memset(inode->durable + inode->capacity, 0, capacity - inode->capacity);
     memset(inode->sector_order + before, 0, (sectors - before) * sizeof(uint64_t));
+    inode->backed = simdisk_must(realloc(inode->backed, capacity / 4096));
+    memset(inode->backed + inode->capacity / 4096, 0, (capacity - inode->capacity) / 4096);
     inode->capacity = capacity;
 }
 

@@ -1,11 +1,13 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
 // A replica that was away copies the changed blocks, on simulated disks and a simulated network.
-// Arguments: [first seed [seeds]], or --defects: each defect of catching up has to be found.
+// Arguments: [--pair] [first seed [seeds]], or --defects: each defect of catching up has to be
+// found.
 #include <string.h>
 
 #include "base/clock.h"
 #include "catchup.h"
+#include "catchup_pair.h"
 #include "defects.h"
 
 #define SEEDS_DEFAULT 12U
@@ -320,13 +322,18 @@ static void run_seed(uint64_t seed) {
         a_replica_catches_up_if_its_link_is_faster_than_the_writes(seed);
     }
     changed_blocks_are_copied_whatever_fails(seed);
+    pair_run_seed(seed);
 }
 
 int main(int argc, char **argv) {
     if (argc > 1 && strcmp(argv[1], "--defects") == 0) {
         bool found = defects_are_found(changed_blocks_are_copied_whatever_fails,
                                        DEFECTS_OF_CATCHING_UP, DEFECTS_OF_VERSIONS);
+        found = defects_are_found(pair_run_seed, DEFECTS_OF_PAIRS, CG_DEFECTS_END) && found;
         return found ? 0 : 1;
+    }
+    if (argc > 1 && strcmp(argv[1], "--pair") == 0) {
+        return run_seeds(argc - 1, argv + 1, SEEDS_DEFAULT, pair_run_seed);
     }
     return run_seeds(argc, argv, SEEDS_DEFAULT, run_seed);
 }

@@ -268,7 +268,7 @@ static void run_seed(uint64_t seed) {
 int main(int argc, char **argv) {
     if (argc > 1 && strcmp(argv[1], "--defects") == 0) {
         bool found = defects_are_found(only_lacking_versions_are_copied, DEFECTS_OF_VERSIONS,
-                                       CG_DEFECTS_END);
+                                       DEFECTS_OF_PAIRS);
         return found ? 0 : 1;
     }
     return run_seeds(argc, argv, SEEDS_DEFAULT, run_seed);
