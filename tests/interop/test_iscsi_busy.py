@@ -76,13 +76,16 @@ def test_registration_that_timed_out_can_be_repeated(targets: Targets) -> None:
     """The metadata server gets it, and hangs before it answers."""
     target = _target(targets)
     register = scsi.persistent_out(scsi.REGISTER)
-    parameters = scsi.reserve_parameters(0, 0xA)
     with target.session() as session:
 
-        def answered() -> Answer | None:
-            answer = session.execute(register, parameters)
+        def answered(key: int = 0xA) -> Answer | None:
+            answer = session.execute(register, scsi.reserve_parameters(0, key))
             return None if answer.key == scsi.UNIT_ATTENTION else answer
 
+        # The gateway stores logins and logouts in the background, and a registration that waits
+        # behind that is never sent. This one changes nothing, and is answered afterwards.
+        _read(session, 0)
+        assert wait_until(lambda: answered(0)).status == scsi.GOOD
         with hanging(targets.stack.mds):
             assert answered() is None
         wait_until(lambda: _keys(session) == [0xA], "the registration")
