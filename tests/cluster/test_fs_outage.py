@@ -381,6 +381,9 @@ def test_accepted_data_is_stored_beyond_the_capacity(shares, s3, pair):
         assert has(pair[1] / "file", b"accepted")
     finally:
         shares.fs("set", "shared", "--capacity", "1T")
+    # Until a mount hears of the room, its writes wait for S3, and would hang in the next outage.
+    for directory in pair:
+        (directory / "after").write_bytes(b"room")
 
 
 def test_dropped_data_is_reported_and_its_file_replaces_no_other(shares, s3, tmp_path):
