@@ -15,7 +15,7 @@ from gateway.errors import (
     NotFoundError,
     UnavailableError,
 )
-from gateway.health import faults, health
+from gateway.health import faults, health, pairs
 from gateway.health.status import Pool
 from gateway.proto import pools_pb2
 from gateway.redundancy import REPLICAS_MAX, two_replicas_warning
@@ -71,7 +71,7 @@ class Pools:
         The cluster completes the change by itself; `cancel` only ends the wait. Call the method
         again to resume waiting. A lower number deletes copies and needs `allow_fewer`. Raises
         BusyError if the pool lacks the zones or the space, or has another number than
-        `if_replicas`.
+        `if_replicas`; also for a higher minimum while a copyset has only one current replica.
 
         With two replicas and `min_replicas` 1, either replica continues alone when the other fails.
         """
@@ -97,9 +97,11 @@ class Pools:
         warnings = tuple(filter(None, [two_replicas_warning(pool, replicas, minimum)]))
         for warning in warnings:
             monitor.notify(f"warning: {warning}")
-        if wait:
-            self._wait(pool, replicas, monitor)
-        complete = wait or not _remaining(self._look(pool, replicas)[0])
+        now = self._wait(pool, replicas, monitor) if wait else self._look(pool, replicas)[0]
+        complete = not _remaining(now)
+        for fault, _, _ in pairs.faults(now, ()) if complete else ():
+            monitor.notify(f"warning: {fault}")
+            warnings += (fault,)
         return ReplicaChange(pool, reply.previous_replicas, replicas, complete, warnings, minimum)
 
     def _check_minimum(self, replicas: int, minimum: int) -> None:
@@ -108,7 +110,7 @@ class Pools:
                 f"the minimum must be between 1 and {replicas} replicas, not {minimum!r}"
             )
 
-    def _wait(self, name: str, replicas: int, monitor: Monitor) -> None:
+    def _wait(self, name: str, replicas: int, monitor: Monitor) -> Pool:
         """Reports progress and each new obstacle until all copysets have the number."""
         reported: set[str] = set()
         total = total_bytes = 0
@@ -126,7 +128,7 @@ class Pools:
                 if total:
                     monitor.report(f"pool {name}", total - remaining, total, "replicas")
                 if not remaining:
-                    return
+                    return pool
             for obstacle in obstacles:
                 if obstacle not in reported:
                     monitor.notify(f"still waiting: {obstacle}")

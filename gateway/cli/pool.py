@@ -124,7 +124,7 @@ def _progress_lines(app: App) -> ProgressCallback:
 def _show_change(result: ReplicaChange) -> None:
     number = f"{result.replicas} replica{'' if result.replicas == 1 else 's'}"
     if (result.replicas, result.min_replicas) == (2, 1):
-        number += ", of which either can continue alone"
+        number += ", at least 1" if result.warnings else ", of which either can continue alone"
     if result.complete:
         click.echo(f"pool {result.pool} has {number}")
     else:

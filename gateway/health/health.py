@@ -397,7 +397,8 @@ def _pool_warnings(pools: Iterable[Pool]) -> Iterator[str]:
     for pool in pools:
         if pool.state == "unused":
             yield f"pool {pool.name} has no chunkserver; a volume created in it cannot be written"
-        if warning := two_replicas_warning(pool.name, pool.replicas, pool.min_replicas):
+        warning = two_replicas_warning(pool.name, pool.replicas, pool.min_replicas)
+        if warning and not pool.sole_copies:  # these take writes whatever the minimum
             yield warning
 
 

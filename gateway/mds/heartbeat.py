@@ -11,7 +11,7 @@ from typing import Any
 
 from gateway import releases
 from gateway.errors import StorageError
-from gateway.mds.copysets import changes, chunkservers, copysets, identity, moves, reach, survey
+from gateway.mds.copysets import changes, chunkservers, copysets, identity, moves, pool, reach, survey
 from gateway.mds.copysets.destinations import Destinations
 from gateway.mds.copysets.liveness import CopysetKey, Presence, place_of
 from gateway.mds.doors.context import Context
@@ -289,7 +289,7 @@ class Heartbeats:
         response.steps.extend(steps)
         of_pool = self._pool(context.table.servers.get(request.chunkserver_id))
         if of_pool.has_grants:
-            response.may_ask = of_pool.continues_alone
+            response.may_ask = pool.gives_grants(of_pool)
             for removal in response.removals:
                 removal.stop = True
 

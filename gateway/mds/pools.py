@@ -44,7 +44,7 @@ async def _set_replicas(context: Context, request: Any, _: bytes, peer: Peer) ->
     def transaction(txn: Transaction) -> tuple[int, int]:
         table = context.table
         previous = replica_count.change(txn, request, table, context.liveness, context.now_ms())
-        return previous, replica_count.change_minimum(txn, request)
+        return previous, replica_count.change_minimum(txn, request, table)
 
     previous, minimum = await context.run(transaction)
     name = request.pool or pool.DEFAULT

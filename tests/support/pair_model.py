@@ -20,7 +20,7 @@ class _Disk(Disk):
 class PairModel(Model):
     """A group elects a leader only with a majority. Otherwise one of two voters asks."""
 
-    async def start_pair(self, disks=3, copysets=2):
+    async def start_pair(self, disks=3, copysets=2, minimum=1):
         await self.start(copysets, default=2)
         self.hung = set()
         """Disks that report, but neither vote nor ask."""
@@ -30,8 +30,9 @@ class PairModel(Model):
             for machine in ("node1", "node2"):
                 await self.add(machine)
         await self.settle()
-        await self.set_minimum(1)
-        await self.settle()
+        if minimum:
+            await self.set_minimum(minimum)
+            await self.settle()
         return self
 
     async def add(self, zone, pool="default", gib=100):

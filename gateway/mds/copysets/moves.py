@@ -162,6 +162,8 @@ def retire(
             continue  # asked for before, or it has its turn after that (schedulers/recover.py)
         if len(copysets.voters_of(copyset)) > pool.replicas(txn, copyset.logical_pool_id):
             continue  # it has a replica too many, which the scheduler removes first
+        if source not in (*copysets.voters_of(copyset), *changes.outdated_of(txn, copyset)):
+            continue  # a stray, which goes when its leader reports
         _check_members(txn, copyset, source, target)
         ends = (destinations.grant(copyset, source, target), source)
         begin.append(partial(changes.begin, txn, copyset, ends, st.ChangeRecord.LEAVING, now_us))
@@ -204,7 +206,7 @@ def _survivor(
     is_free = grant is not None and (
         grant.state == grants.Grant.OPEN or grant.holder == found.member_id
     )
-    if is_free and of_pool.continues_alone:
+    if is_free and pool.gives_grants(of_pool):
         return None  # the survivor asks for the grant
     # A majority can have committed entries after the leader's last report.
     if found.missing != 0 or 2 * len(found.lost) > voters or not pool.may_force(of_pool, voters):

@@ -9,7 +9,7 @@ import logging
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-from gateway.mds.copysets import changes, copysets, grants
+from gateway.mds.copysets import changes, copysets, grants, pool
 from gateway.mds.copysets.arbiter import Arbiter
 from gateway.mds.copysets.grants import Grant
 from gateway.mds.copysets.liveness import Liveness, place_of
@@ -73,13 +73,13 @@ class Pairs:
         now_us: int,
     ) -> list[Step]:
         """Returns the steps for a heartbeat. changes.follow() has returned the `planned` ones."""
-        if not any(pool.has_grants for pool in self._table.pools.values()):
+        if not any(one.has_grants for one in self._table.pools.values()):
             return list(planned)
         steps = {(step.logical_pool_id, step.copyset_id): step for step in planned}
         for report in reports:
             place = place_of(report)
-            pool, key = self._table.pools.get(place[0]), copysets.key(*place)
-            if pool is None or not pool.has_grants:
+            of_pool, key = self._table.pools.get(place[0]), copysets.key(*place)
+            if of_pool is None or not of_pool.has_grants:
                 continue
             self._table.grants.hear(key, report.member_id, report.term)
             if place not in steps and not self._needs_attention(key, report, now_ms):
@@ -89,8 +89,10 @@ class Pairs:
                 continue
             if (change := changes.get(txn, record)) is not None and change.survivor:
                 continue
+            if report.leader:  # a lower number of replicas makes an outdated one a stray
+                changes.remove_strays(txn, record, now_us)
             case = _Case(txn, key, report, record, grants.get(txn, key), now_ms, now_us // 10**6)
-            if (step := self._decide(case, pool, steps.pop(place, None))) is not None:
+            if (step := self._decide(case, of_pool, steps.pop(place, None))) is not None:
                 step.term = report.term
                 steps[place] = step
         return list(steps.values())
@@ -103,7 +105,7 @@ class Pairs:
             not is_open or self.arbiter.has_stalled_follower(report, now_ms)
         )
 
-    def _decide(self, case: _Case, pool: st.PoolRecord, planned: Step | None) -> Step | None:
+    def _decide(self, case: _Case, of_pool: st.PoolRecord, planned: Step | None) -> Step | None:
         report = case.report
         voters = _members(report, learners=False)
         is_settled = report.leader and report.members_committed
@@ -114,11 +116,11 @@ class Pairs:
         asks = report.HasField("asking_ms") or (
             len(voters) == 2 and self.arbiter.has_stalled_follower(report, case.now_ms)
         )
-        if asks and pool.continues_alone and (step := self._demotion(case, is_asked=True)):
+        if asks and pool.gives_grants(of_pool) and (step := self._demotion(case, is_asked=True)):
             return step
         if not is_settled:
             return None
-        for step in (self._return(case), planned, self._release(case, pool, voters)):
+        for step in (self._return(case), planned, self._release(case, of_pool, voters)):
             if step is not None and (guarded := self._guard(case, step, voters)) is not None:
                 return guarded
         return None
@@ -154,10 +156,10 @@ class Pairs:
                 return case.step(Step.PROMOTE, member)
         return None
 
-    def _release(self, case: _Case, pool: st.PoolRecord, voters: Sequence[int]) -> Step | None:
+    def _release(self, case: _Case, of_pool: st.PoolRecord, voters: Sequence[int]) -> Step | None:
         """A transfer begins the higher term that opens an unused grant."""
         state = case.grant.state if case.grant is not None else None
-        is_unneeded = state == Grant.CLOSED and not pool.continues_alone and pool.replicas > 1
+        is_unneeded = state == Grant.CLOSED and not pool.gives_grants(of_pool)
         if len(voters) != 2 or state == Grant.OPEN or is_unneeded:
             return None
         others = [m for m in voters if m != case.report.member_id and self._is_current(case, m)]

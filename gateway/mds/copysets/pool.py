@@ -63,6 +63,11 @@ def min_replicas(record: st.PoolRecord) -> int:
     return 1 if record.continues_alone else record.replicas // 2 + 1
 
 
+def gives_grants(record: st.PoolRecord) -> bool:
+    """Whether one of two voters may continue alone. So it may on the way down to one replica."""
+    return record.has_grants and min_replicas(record) == 1
+
+
 def may_force(record: st.PoolRecord, voters: int) -> bool:
     """Whether the MDS may force a copyset by itself. With grants, a lost voter may have continued
     alone, or with a third voter that the record lacks."""

@@ -8,7 +8,7 @@ from gateway.health.space import is_critical
 from gateway.mds.copysets import changes, copysets, pool, survey
 from gateway.mds.copysets.grants import Grant
 from gateway.mds.copysets.liveness import Liveness, State
-from gateway.mds.copysets.table import CopysetTable
+from gateway.mds.copysets.table import Copyset, CopysetTable
 from gateway.proto import pools_pb2
 from gateway.proto import store_pb2 as st
 from gateway.redundancy import usable_bytes
@@ -28,15 +28,17 @@ def reports(
         )
         for pool_id, record in sorted(table.pools.items())
     }
-    for key, copyset in table.doubtful((), (*table.misplaced, *table.pending.changes)):
+    changing = (*table.misplaced, *table.with_learners, *table.pending.changes)
+    for key, copyset in table.doubtful((), changing):
         report = found[copysets.place(key)[0]]
-        missing = report.replicas - len(copyset.voters) - len(table.outdated(key))
+        unvoting = report.replicas - len(copyset.voters)
+        missing = unvoting - len(table.outdated(key))
         report.misplaced += key in table.misplaced
-        report.surplus_replicas += max(
-            0, _voters_to_be(table, key, copyset.voters) - report.replicas
-        )
+        report.surplus_replicas += max(0, _members_to_be(table, key, copyset) - report.replicas)
+        # Only a pair whose minimum is 1 is complete with an outdated replica.
+        is_pair = (report.replicas, report.min_replicas) == (2, 1)
+        report.missing_replicas += max(0, missing if is_pair else unvoting)
         if missing > 0:
-            report.missing_replicas += missing
             report.missing_bytes += _bytes_to_copy(table, liveness, key, missing)
     for key in table.without_open_grant():
         found[copysets.place(key)[0]].needing_both += table.grants.state(key) != Grant.HELD
@@ -45,16 +47,16 @@ def reports(
         if stays(record, liveness, now_ms):
             staying[changes.pool_of(record)].append(record)
     for pool_id, report in found.items():
-        _add_space(report, staying[pool_id], liveness, now_ms)
         if table.pools[pool_id].has_grants and report.replicas > 1:
-            report.sole_copies.extend(_sole_copies(table, pool_id, liveness.responding(now_ms)))
+            report.sole_copies.extend(sole_copies(table, pool_id, liveness.responding(now_ms)))
+        _add_space(report, staying[pool_id], liveness, now_ms)
         lost = (liveness.led.get(place) for place in table.given_up if place[0] == pool_id)
         lost_bytes = sum(last.stored_bytes for last in lost if last is not None)
         report.used_bytes = max(0, liveness.stored.get(pool_id, 0) - lost_bytes)
     return found
 
 
-def _sole_copies(
+def sole_copies(
     table: CopysetTable, pool_id: int, responding: Container[int]
 ) -> list[pools_pb2.SoleCopy]:
     """A grant's holder counts from the moment at which it may have continued alone."""
@@ -77,11 +79,12 @@ def _sole_copies(
     return [found[group] for group in sorted(found)]
 
 
-def _voters_to_be(table: CopysetTable, key: bytes, voters: tuple[int, ...]) -> int:
+def _members_to_be(table: CopysetTable, key: bytes, copyset: Copyset) -> int:
     """Counts a replica that is still being added, and a replica that moves only once."""
     change = table.pending.changes.get(key)
     target, source = changes.ends(change) if change is not None else (0, 0)
-    return len({*voters, target} - {source}) if target else len(voters)
+    members = copyset.chunkservers
+    return len({*members, target} - {source}) if target else len(members)
 
 
 def _bytes_to_copy(table: CopysetTable, liveness: Liveness, key: bytes, missing: int) -> int:
@@ -127,7 +130,8 @@ def _add_space(
                 scarce[zone] += presence.room_bytes
     report.zones = len(capacity)
     report.raw_bytes = capacity.total()
-    needed = 1 if report.min_replicas == len(running) == 1 else report.replicas // 2 + 1
+    is_alone = len(running) == 1 and (report.min_replicas == 1 or report.sole_copies)
+    needed = 1 if is_alone else report.replicas // 2 + 1
     report.usable_bytes = _fits(report, capacity, needed)
     # A full disk keeps regaining a little room, which must not limit the other disks.
     report.free_bytes = max(_fits(report, +room, needed), _fits(report, room - scarce, needed))

@@ -57,6 +57,7 @@ def change(
     if wanted < previous:
         holders = table.holders(pool_id)
         problem = _unsafe_to_remove([s for s in servers if s.id in holders], liveness, now_ms)
+        problem = problem or _sole_copy_offline(table, pool_id, liveness, now_ms)
     elif table.voters[pool_id] and not (request.ahead or _is_undo(table, pool_id, wanted)):
         staying = [s for s in servers if pool_report.stays(s, liveness, now_ms)]
         problem = (
@@ -76,8 +77,10 @@ def change(
     return previous
 
 
-def change_minimum(txn: Transaction, request: pools_pb2.SetPoolReplicasRequest) -> int:
-    """Follows change(). Returns the minimum. Refuses INVALID_ARGUMENT."""
+def change_minimum(
+    txn: Transaction, request: pools_pb2.SetPoolReplicasRequest, table: CopysetTable
+) -> int:
+    """Follows change(). Returns the minimum. Refuses INVALID_ARGUMENT and FAILED_PRECONDITION."""
     record = pool.find(txn, request.pool)
     assert record is not None  # noqa: S101 - change() has found it
     if not request.HasField("min_replicas"):
@@ -90,6 +93,14 @@ def change_minimum(txn: Transaction, request: pools_pb2.SetPoolReplicasRequest) 
             f"with {record.replicas} replicas, the minimum of pool {name} can only be "
             f"{' or '.join(map(str, allowed))}, not {wanted}",
         )
+    if wanted > 1 and record.continues_alone:
+        for one in pool_report.sole_copies(table, record.logical_pool_id, ())[:1]:
+            raise ClusterRefusalError(
+                "FAILED_PRECONDITION",
+                f"cannot raise the minimum of pool {name} to {wanted}: {one.machine} has the only "
+                f"current copy of {one.copysets} copysets; try again when the other replicas have "
+                "caught up",
+            )
     alone = (record.replicas, wanted) == (2, 1)
     if alone != record.continues_alone:
         record.continues_alone, record.has_grants = alone, True
@@ -156,6 +167,19 @@ def _unreachable(servers: Sequence[st.ChunkserverRecord]) -> str | None:
         "machines cannot reach; restart it with --allow-remote and its machine's address as "
         "--listen (--chunkserver-listen of copygate up)"
     )
+
+
+def _sole_copy_offline(
+    table: CopysetTable, pool_id: int, liveness: Liveness, now_ms: int
+) -> str | None:
+    """The replicas that are online would be the ones to go."""
+    for one in pool_report.sole_copies(table, pool_id, liveness.responding(now_ms)):
+        if one.outdated and not one.online:
+            return (
+                f"the only current copy of {one.copysets} copysets is offline, on {one.machine}; "
+                "see: copygate status"
+            )
+    return None
 
 
 def _unsafe_to_remove(

@@ -74,6 +74,7 @@ class CopysetTable:
         """Copysets with too few voters, or too many."""
         self.misplaced: set[bytes] = set()
         """Copysets with two voters in one zone, or with a member on a disk of another pool."""
+        self.with_learners: set[bytes] = set()
         self.given_up: frozenset[tuple[int, int]] = frozenset()
         """The pools and IDs of the copysets whose data is lost. The table has no more of them."""
         self._zones: dict[int, str] = {}
@@ -182,6 +183,7 @@ class CopysetTable:
                 del self.voters[pool_id][key]
             self.miscounted.discard(key)
             self.misplaced.discard(key)
+            self.with_learners.discard(key)
             record = parse(st.CopysetRecord, value) if value is not None else None
             if record is not None and record.given_up:
                 self.given_up |= {copysets.place(key)}
@@ -210,6 +212,8 @@ class CopysetTable:
         self.voters[pool_id][key] = copyset_voters = tuple(voters)
         if len(voters) != self.pools[pool_id].replicas:
             self.miscounted.add(key)
+        if len(voters) < len(everyone):
+            self.with_learners.add(key)
         self._copysets[key] = copyset = Copyset(
             tuple(everyone),
             copyset_voters,

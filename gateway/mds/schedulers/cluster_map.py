@@ -84,7 +84,7 @@ class ClusterMap:
         }
         self.load = Counter({i: len(self.held.get(i, ())) for i in self.chunkservers})
         for key, (target, source) in self.changing.items():
-            self.load[source] -= source != 0
+            self.load[source] -= key in self.held.get(source, ())  # it may have left already
             self._count(key, target)
 
     def _count(self, key: Key, target: int) -> None:
