@@ -6,6 +6,8 @@
 //     grant_model                  all scenarios, then all weakened variants
 //     grant_model NAME [E T D]     one of them, with its shortest trace; optionally with other
 //                                  bounds for entries, terms and delayed messages
+//     grant_model --rules NAME ... the same, and each distinct use of a rule as a line of JSON, for
+//                                  tests/unit/mds/test_grant_rules.py
 //
 // Exit status 0: every scenario holds, and every variant fails.
 //
@@ -13,12 +15,15 @@
 // durable; crashes; leases; the MDS's record; lost, delayed and repeated requests and steps.
 // A member may ask at any time, so failure detection can be arbitrarily wrong. A member that is
 // down, frozen, cut off or destroyed takes no step. Every committed entry counts as an acknowledged
-// write. Members without a vote are learners.
+// write. Members without a vote are learners. An operator's force gives up the writes that the
+// survivor lacks, and a new member C then takes the other one's place.
 //
 // Assumed: etcd is linearizable; a lease ends no later than the promise behind it; an election and
 // an append are atomic; a request to the MDS does not outlive a restore, although an answer does.
-// The MDS uses a configuration's index only to order reports.
+// The MDS uses a configuration's index only to order reports. A request does not outlive a force
+// either. The survivor does not lead, and a dismissed member is stopped before it takes a step.
 // Not modelled: state copies, quiet groups, restored disks, time, several copysets, gateways.
+#include <assert.h>
 #include <stdbool.h>
 #include <stdint.h>
 #include <stdio.h>
@@ -53,6 +58,8 @@ struct state {
     struct record record;
     u8 seen[3]; // in the MDS's memory, while the grant is missing: each member's first term
     u8 restored;
+    u8 absent;  // the members that are dismissed, or not created yet
+    u8 forcing; // the survivor of a force, as a set, until it has reported as leader
     struct message delayed[DELAYS_MAX]; // each can arrive at any time, repeatedly
     struct log acknowledged;
     struct member member[3];
@@ -82,8 +89,9 @@ enum weakness {
     CLOSE_OVERRIDES,
     THIRD_ANY_TERM,
     THREE_RELEASE,
+    FORCE_DISMISSES_NONE,
 };
-enum { LEASES = 1, RESTORE = 2, CONVERGES = 4, FROM_ONE = 8 };
+enum { LEASES = 1, RESTORE = 2, CONVERGES = 4, FROM_ONE = 8, FORCE = 16 };
 static struct run {
     const char *name;
     int members, entries, terms, delays, features;
@@ -102,6 +110,8 @@ static struct run {
            {"move-and-delay", 3, 4, 4, 1, 0},
            {"move-and-leases", 3, 4, 3, 0, LEASES},
            {"move-and-restore", 3, 4, 3, 0, RESTORE},
+           {"force", 3, 6, 5, 0, FORCE},
+           {"force-and-delay", 3, 5, 4, 1, FORCE},
 
            {"second-holder", 2, 6, 5, 0, 0, SECOND_HOLDER},
            {"answer-before-store", 2, 6, 5, 0, 0, ANSWER_FIRST},
@@ -125,6 +135,7 @@ static struct run {
            {"close-overrides-holder", 3, 4, 3, 0, 0, CLOSE_OVERRIDES},
            {"promote-in-any-term", 3, 4, 4, 1, 0, THIRD_ANY_TERM},
            {"three-voters-release", 3, 5, 4, 0, 0, THREE_RELEASE},
+           {"force-dismisses-nobody", 3, 5, 4, 0, FORCE, FORCE_DISMISSES_NONE},
        };
 
 #define WEAK(name) (run.weak == (name))
@@ -187,21 +198,65 @@ static bool is_open(const struct record *r) {
     return r->holder == OPEN && COUNT(r->voters) == 2;
 }
 
+enum rule { FOUND, TAKE, CLOSE, RELEASE, OPERATOR };
+struct use {
+    u8 rule, voters, member, term, seen[3];
+    u8 holder_before, term_before, holder, holder_term, is_allowed;
+};
+enum { USES_MAX = 1 << 16 };
+static bool prints_rules;
+
+static void print_use(struct use use, struct record before, struct record after) {
+    static const char *const rules[] = {"found", "take", "close", "release", "force"};
+    static const char *const holders[] = {"A", "B", "C", "closed", "open", "missing"};
+    static struct use printed[USES_MAX];
+    static unsigned printed_count;
+    if (!prints_rules) {
+        return;
+    }
+    use.holder_before = before.holder, use.term_before = before.term;
+    use.holder = after.holder, use.holder_term = after.term;
+    uint32_t at = 0;
+    for (size_t k = 0; k < sizeof(use); k++) {
+        at = (at * 31 + ((u8 *)&use)[k]) % USES_MAX;
+    }
+    for (; printed[at].voters != 0; at = (at + 1) % USES_MAX) {
+        if (memcmp(&printed[at], &use, sizeof(use)) == 0) {
+            return;
+        }
+    }
+    assert(use.voters != 0 && printed_count < USES_MAX - 1);
+    printed[at] = use;
+    printed_count++;
+    printf("{\"rule\": \"%s\", \"voters\": %d, \"member\": \"%s\", \"term\": %d, "
+           "\"seen\": [%d, %d, %d], \"allowed\": %d, \"before\": [\"%s\", %d], "
+           "\"after\": [\"%s\", %d]}\n",
+           rules[use.rule], use.voters, holders[use.member], use.term, use.seen[0], use.seen[1],
+           use.seen[2], use.is_allowed, holders[before.holder], before.term, holders[after.holder],
+           after.term);
+}
+
 // The grant rule. `holder` is the asker, or CLOSED.
 static bool decide(struct record *r, int asker, int term, int holder) {
+    const struct record before = *r;
     bool overrides = WEAK(SECOND_HOLDER) || (WEAK(CLOSE_OVERRIDES) && holder == CLOSED);
-    if ((r->holder != OPEN && r->holder != holder && !overrides) ||
-        (!(r->voters >> asker & 1) && !WEAK(LEARNER_ASKS))) {
-        return false;
+    bool is_allowed = (r->holder == OPEN || r->holder == holder || overrides) &&
+                      (r->voters >> asker & 1 || WEAK(LEARNER_ASKS));
+    if (is_allowed) {
+        r->holder = holder;
+        r->term = term > r->term || WEAK(TERM_DECREASES) ? term : r->term;
     }
-    r->holder = holder;
-    r->term = term > r->term || WEAK(TERM_DECREASES) ? term : r->term;
-    return true;
+    enum rule rule = holder == CLOSED ? CLOSE : TAKE;
+    print_use((struct use){rule, r->voters, asker, term, .is_allowed = is_allowed}, before, *r);
+    return is_allowed;
 }
 
 // A leader reports its committed configuration. This is the release rule.
 static void observe(struct state *s, int term, int index, int config) {
     struct record *r = &s->record;
+    const struct record before = *r;
+    const struct use use = {RELEASE, config, 0, term, {s->seen[0], s->seen[1], s->seen[2]}};
+    s->forcing = 0;
     if (index > r->index) {
         r->voters = config;
         r->index = index;
@@ -219,6 +274,7 @@ static void observe(struct state *s, int term, int index, int config) {
         r->holder = OPEN;
         memset(s->seen, 0, sizeof(s->seen));
     }
+    print_use(use, before, *r);
 }
 
 static void report(struct state *s, int i) {
@@ -267,7 +323,8 @@ static bool demote(struct state *s, int i, int term) {
 static bool elect(struct state *s, int i, int quorum) {
     struct member *m = &s->member[i];
     int all = voters(m), term = 0;
-    if (m->leads || !(quorum >> i & 1) || quorum & ~all || !is_majority(quorum, all)) {
+    if (m->leads || !(quorum >> i & 1) || quorum & (~all | s->absent) ||
+        !is_majority(quorum, all)) {
         return false;
     }
     EACH(j) {
@@ -358,7 +415,7 @@ static void deliver(const struct state *s, struct message m) {
     if (m.kind == REPORT) {
         observe(&t, m.term, m.index, m.voters);
         reach(&t, "");
-    } else if (m.kind == ASK && decide(&t.record, m.member, m.term, m.member)) {
+    } else if (m.kind == ASK && !s->forcing && decide(&t.record, m.member, m.term, m.member)) {
         reach(&t, ": granted, but the answer is lost");
         send(WEAK(ANSWER_FIRST) ? s : &t, (struct message){DEMOTE, m.term, m.member});
     } else if (m.kind == DEMOTE && demote(&t, m.member, m.term)) {
@@ -426,7 +483,7 @@ static void leader_steps(const struct state *s, int i) {
     }
     TRY("changes the learners", 0, change(&t, i, all));
     EACH(j) {
-        if (j == i) {
+        if (j == i || s->absent >> j & 1) {
             continue;
         }
         TRY("replicates to %c", 'A' + j, append(&t, i, j));
@@ -437,7 +494,7 @@ static void leader_steps(const struct state *s, int i) {
             TRY("removes %c", 'A' + j, change(&t, i, all & ~(1 << j)));
         }
     }
-    if (run.members == 3 && COUNT(all) == 2 && m->commit >= index &&
+    if (run.members == 3 && s->absent == 0 && COUNT(all) == 2 && m->commit >= index &&
         STEP("has the grant closed in term %d", m->term) &&
         decide(&t.record, i, m->term, WEAK(THIRD_BY_HOLDER) ? i : CLOSED)) {
         reach(&t, "");
@@ -453,9 +510,35 @@ static bool restart(struct state *s, int i) {
     return true;
 }
 
+static void forget_requests(struct state *s) {
+    for (int k = 0; k < run.delays; k++) {
+        s->delayed[k] = s->delayed[k].kind > ASK ? s->delayed[k] : (struct message){0};
+    }
+}
+
+// An operator chooses the survivor, whose last report had `term`.
+static bool choose_survivor(struct state *s, int i, int term) {
+    const struct record before = s->record;
+    s->record = (struct record){1 << i, 0, i, term};
+    print_use((struct use){OPERATOR, before.voters, i, term}, before, s->record);
+    cut(&s->acknowledged, stored(&s->member[i], &s->acknowledged));
+    s->forcing = 1 << i;
+    s->absent = WEAK(FORCE_DISMISSES_NONE) ? 0 : 1 << !i;
+    if (s->absent != 0) {
+        s->member[!i] = (struct member){.term = 1, .log = {1, {1 << 3 | 1 << i}}};
+    }
+    forget_requests(s);
+    return true;
+}
+
 static void member_steps(const struct state *s, int i) {
     const struct member *m = &s->member[i];
     struct state t;
+    for (int term = 1; s->absent == 1 << 2 && !m->leads && term <= m->term; term++) {
+        TRY("is chosen by an operator, after a report of term %d", term,
+            choose_survivor(&t, i, term));
+    }
+    TRY("is forced", 0, s->forcing >> i & 1 && !m->leads && (force(&t, i), true));
     TRY("syncs an entry", 0, m->durable < m->log.count && ++t.member[i].durable);
     TRY("restarts", 0, (m->leads || m->durable < m->log.count || m->backs) && restart(&t, i));
     TRY("hears nothing for an election timeout", 0, m->backs && !(t.member[i].backs = 0));
@@ -484,6 +567,7 @@ static struct state start(void) {
     u8 config = run.features & FROM_ONE ? 1 : 3;
     struct log log = {1, {1 << 3 | config}};
     struct state s = {.record = {config, 1, OPEN, 0}, .acknowledged = log};
+    s.absent = run.features & FORCE ? 1 << 2 : 0;
     EACH(i) {
         s.member[i] =
             (struct member){.term = 1, .durable = 1, .leads = !i, .commit = !i, .log = log};
@@ -498,7 +582,9 @@ static void steps(const struct state *s) {
     struct state t;
     EACH(i) {
         step.actor = i;
-        member_steps(s, i);
+        if (!(s->absent >> i & 1)) {
+            member_steps(s, i);
+        }
     }
     step.actor = 3;
     for (int k = 0; k < run.delays; k++) {
@@ -513,9 +599,7 @@ static void steps(const struct state *s) {
         EACH(i) { // later reports could only name higher terms, which would keep it shut longer
             t.seen[i] = s->member[i].term;
         }
-        for (int k = 0; k < run.delays; k++) {
-            t.delayed[k] = t.delayed[k].kind > ASK ? t.delayed[k] : (struct message){0};
-        }
+        forget_requests(&t);
         reach(&t, "");
     }
     if (WEAK(REOPEN_BOTH) && s->record.holder == MISSING && STEP("both members report", 0)) {
@@ -562,7 +646,7 @@ static void check_record(const struct state *s) {
         }
         if (stored(m, &s->acknowledged) < s->acknowledged.count) {
             violation = "the record promises a member that lacks a write";
-        } else if (voters(m) != 1 << i &&
+        } else if (voters(m) != 1 << i && !s->forcing &&
                    !(decide(&t.record, i, m->term, i) && demote(&t, i, m->term))) {
             violation = "the record promises a member that cannot continue alone";
         }
@@ -681,6 +765,8 @@ static bool search(bool traces) {
     count = current = wanted = 0;
     table = calloc(2 * STATES_MAX, sizeof(*table));
     struct state first = start();
+    print_use((struct use){FOUND, first.record.voters}, (struct record){.holder = MISSING},
+              first.record);
     reach(&first, "");
     while (violation == NULL && current < count) {
         struct state s = state_of(++current);
@@ -709,6 +795,8 @@ static bool search(bool traces) {
 int main(int argc, char **argv) {
     states = malloc(STATES_MAX * sizeof(struct state));
     parents = malloc(STATES_MAX * sizeof(*parents));
+    prints_rules = argc > 1 && strcmp(argv[1], "--rules") == 0;
+    argc -= prints_rules, argv += prints_rules;
     int ran = 0, wrong = 0;
     for (size_t k = 0; k < sizeof(runs) / sizeof(*runs); k++) {
         run = runs[k];

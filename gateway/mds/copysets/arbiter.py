@@ -62,15 +62,10 @@ class Arbiter:
 
     def _held(self) -> Counter[str]:
         """By zone: the copysets of which it has the only current copy."""
-        table = self._table
-        holders = Counter(
-            copysets.chunkserver_of(grant.holder)
-            for key, grant in table.grants.records.items()
-            if grant.holder and table.replicas(key) > 1
-        )
         held: Counter[str] = Counter()
-        for chunkserver, count in holders.items():
-            held[self._zone(chunkserver)] += count
+        for (pool_id, chunkserver), count in self._table.grants.held.items():
+            if count and self._table.pools[pool_id].replicas > 1:
+                held[self._zone(chunkserver)] += count
         return held
 
     def note_demotion(self, report: cl.CopysetReport, demoted: int, now_ms: int) -> None:

@@ -197,7 +197,7 @@ def _make(txn: Transaction, pool_id: int, groups: Sequence[tuple[int, ...]]) -> 
     for copyset_id, group in zip(next_ids(txn, counter(pool_id), len(groups)), groups, strict=True):
         put_new(txn, (pool_id, copyset_id), group, number)
         if has_grants and len(group) == 2:
-            grants.put(txn, key(pool_id, copyset_id), grants.Grant(state=grants.Grant.OPEN, term=0))
+            grants.Slot(txn, key(pool_id, copyset_id)).found()
     return len(groups)
 
 

@@ -34,20 +34,13 @@ class _Case:
     key: bytes
     report: cl.CopysetReport
     record: st.CopysetRecord
-    grant: Grant | None
+    grant: grants.Slot
     now_ms: int
     now_s: int
 
     @property
     def recorded_voters(self) -> list[int]:
         return [m.member_id for m in self.record.members if not m.learner]
-
-    def store(self, grant: Grant | None) -> bool:
-        """Returns whether there is a grant to store."""
-        if grant is not None and grant != self.grant:
-            grants.put(self.txn, self.key, grant)
-            self.grant = grant
-        return grant is not None
 
     def step(self, kind: Step.Kind.ValueType, member_id: int) -> Step:
         pool_id, copyset_id = place_of(self.report)
@@ -91,7 +84,7 @@ class Pairs:
                 continue
             if report.leader:  # a lower number of replicas makes an outdated one a stray
                 changes.remove_strays(txn, record, now_us)
-            case = _Case(txn, key, report, record, grants.get(txn, key), now_ms, now_us // 10**6)
+            case = _Case(txn, key, report, record, grants.Slot(txn, key), now_ms, now_us // 10**6)
             if (step := self._decide(case, of_pool, steps.pop(place, None))) is not None:
                 step.term = report.term
                 steps[place] = step
@@ -112,7 +105,7 @@ class Pairs:
         if is_settled:
             first_terms = self._table.grants.first_terms.get(case.key, {})
             learners = _members(report, learners=True)
-            case.store(grants.release(case.grant, voters, learners, report.term, first_terms))
+            case.grant.release(voters, learners, report.term, first_terms)
         asks = report.HasField("asking_ms") or (
             len(voters) == 2 and self.arbiter.has_stalled_follower(report, case.now_ms)
         )
@@ -127,8 +120,7 @@ class Pairs:
 
     def _demotion(self, case: _Case, *, is_asked: bool) -> Step | None:
         report, voters = case.report, case.recorded_voters
-        taken = grants.take(case.grant, voters, report.member_id, report.term, case.now_s)
-        if taken is None or case.grant is None:
+        if not case.grant.may_take(voters, report.member_id):
             return None
         others = [copysets.chunkserver_of(m) for m in voters if m != report.member_id]
         if is_asked and case.grant.state == Grant.OPEN and others:
@@ -141,7 +133,8 @@ class Pairs:
                 copysets.chunkserver_of(report.member_id),
                 others[0],
             )
-        case.store(taken)
+        if not case.grant.take(voters, report.member_id, report.term, case.now_s):
+            return None
         step = case.step(Step.DEMOTE, report.member_id)
         step.voters = 2
         return step
@@ -158,7 +151,7 @@ class Pairs:
 
     def _release(self, case: _Case, of_pool: st.PoolRecord, voters: Sequence[int]) -> Step | None:
         """A transfer begins the higher term that opens an unused grant."""
-        state = case.grant.state if case.grant is not None else None
+        state = case.grant.state
         is_unneeded = state == Grant.CLOSED and not pool.gives_grants(of_pool)
         if len(voters) != 2 or state == Grant.OPEN or is_unneeded:
             return None
@@ -171,8 +164,8 @@ class Pairs:
         if step.kind == Step.PROMOTE and len(voters) <= 2:
             if not self._is_current(case, step.member_id):
                 return None
-            closed = grants.close(case.grant, case.recorded_voters, report.member_id, report.term)
-            if len(voters) == 2 and not case.store(closed):
+            recorded = case.recorded_voters
+            if len(voters) == 2 and not case.grant.close(recorded, report.member_id, report.term):
                 return None
         if len(voters) == 2:
             if step.kind == Step.REMOVE and step.member_id in voters:

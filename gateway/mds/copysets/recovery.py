@@ -146,8 +146,7 @@ def _dismiss_others(
     report = liveness.seen[copysets.chunkserver_of(member_id)].report(place)
     assert report is not None  # noqa: S101 - the survivor was chosen by it
     copysets.keep_only(txn, record, member_id)
-    held = grants.Grant(state=grants.Grant.HELD, holder=member_id, term=report.term)
-    grants.put(txn, copysets.key(*place), held)
+    grants.Slot(txn, copysets.key(*place)).force(member_id, report.term)
 
 
 def _check_survivor(request: cl.ForceCopysetRequest, name: str, chunkserver: int) -> None:
