@@ -31,6 +31,7 @@ from gateway.chunkserver.full_disk import with_space
 from gateway.chunkserver.hold_back import HoldBack
 from gateway.chunkserver.identity import Identity, place_of
 from gateway.chunkserver.mds_mark import MdsMark
+from gateway.chunkserver.pace import Probes
 from gateway.chunkserver.rejoin import check_whole
 from gateway.chunkserver.self_check import SelfCheck
 from gateway.chunkserver.sizes import Sizes
@@ -68,6 +69,8 @@ REPORT_GAP_S = 0.05
 # An address or a disk is free for us some heartbeats after another one was silent: for so long a
 # chunkserver that was wiped and started again meets itself.
 TAKEN_S = 8.0
+HUNG_S = 60.0
+"""A disk that hangs for so long stops the heartbeats, so that its replicas are rebuilt in time."""
 SCRUB_RATE = 16 << 20
 SCRUB_PERIOD_S = 7 * 86400
 
@@ -170,6 +173,10 @@ class Host:
         self._changed = asyncio.Event()
         self._asking = Asking(engine, self._changed.set)
         self._watching: asyncio.Task[None] | None = None
+        self._probes = Probes(settings.folder, lambda: self._asking.is_allowed, self._changed.set)
+        self._probing: asyncio.Task[None] | None = None
+        self._saving: asyncio.Task[None] | None = None
+        self._saving_since_s = 0.0
         self._task: asyncio.Task[None] | None = None
         self._cleanup = Cleanup(engine, self._mds)
         self._chores: asyncio.Task[None] | None = None
@@ -222,6 +229,7 @@ class Host:
                 await asyncio.sleep(self._mds.interval_s)
         self._task = background.start(self._heartbeats(), "the chunkserver's heartbeat task")
         self._watching = background.start(self._asking.run(), "the task that asks for grants")
+        self._probing = background.start(self._probes.run(), "the task that times the disk")
 
     def _note_change(self) -> None:
         os.read(self._engine.event_fd, 8)
@@ -231,13 +239,15 @@ class Host:
         """Ends the heartbeats and the engine, which finishes what is in flight and checkpoints."""
         asyncio.get_running_loop().remove_reader(self._engine.event_fd)
         tasks = (self._task, self._watching, self._chores, self._deleting, self._checks)
-        for task in (*tasks, self._following):
+        for task in (*tasks, self._probing, self._following):
             await background.stop(task)
         await self._cleanup.stop()
         await self._descriptions.close()
         if self._access is not None:
             await self._access.stop()
         await self._mds.close()
+        if self._saving is not None:
+            await asyncio.wait([self._saving])
         await asyncio.to_thread(self._mds_mark.save, at_once=True)
         await asyncio.to_thread(self._engine.stop)
 
@@ -423,6 +433,7 @@ class Host:
             clones=True,
             installation=installation.THIS.describe(),
             unreachable=self._self_check.problem,
+            disk_pace=self._probes.pace.value,
             transport=reports.transport_report(stats),
             descriptions=None if stats.disk_error else self._descriptions.mark,
         )
@@ -438,7 +449,7 @@ class Host:
         if response.HasField("mds_mark"):
             self._mds_mark.hear(response.mds_mark)
             self._descriptions.note_heartbeat(response)
-            await asyncio.to_thread(self._mds_mark.save)
+            await self._save_mark()
         if stats.disk_error:
             return
         await asyncio.to_thread(self._hold_back.obey, response)
@@ -450,6 +461,15 @@ class Host:
             self._copies_limit = response.copy_rate
         if self._chores is None or self._chores.done():
             self._chores = background.start(self._do_chores(response), "the task for MDS requests")
+
+    async def _save_mark(self) -> None:
+        """The heartbeats must go on meanwhile to report a slow disk, where it is probed."""
+        if self._saving is None or self._saving.done():
+            saving = asyncio.to_thread(self._mds_mark.save)
+            self._saving = background.start(saving, "the task that saves the mark of the MDS")
+            self._saving_since_s = time.monotonic()
+        if not self._asking.is_allowed or time.monotonic() - self._saving_since_s >= HUNG_S:
+            await asyncio.wait([self._saving])
 
     def _tell_space(self, space: cluster_pb2.SpaceReport) -> None:
         said = describe_space(space)

@@ -154,6 +154,8 @@ def _disks(status: Status) -> Iterator[str]:
     refused = [s for s in away if s.refused]
     down = {one.machine: one for one in outages.find(status)}
     dead = {name for name, one in down.items() if one.is_dead and not one.has_one_service}
+    slow = (faults.of_slow_disk(s) for s in status.chunkservers if s.needed)
+    yield from [fault.hint for fault in slow if fault and fault.hint][:SHOWN]
     for server in refused[:SHOWN]:
         rejoin = f"chunkserver {server.id}: copygate rejoin {shlex.quote(server.data)}"
         if releases.REMEDY in (server.refused or ""):
@@ -165,7 +167,8 @@ def _disks(status: Status) -> Iterator[str]:
         else:
             yield f"empty and resync {rejoin}"
     for server in [s for s in away if not s.refused and s.address and s.server not in down][:SHOWN]:
-        yield f"start chunkserver {server.id}: {server.data} at {server.address}"
+        place = f"{server.data} at {server.address}"
+        yield f"start chunkserver {server.id}: {place}; if it runs, check its log and its disk"
     for server in failed[:SHOWN]:
         yield f"replace the disk of chunkserver {server.id}: {server.disk_error}"
     replicas = {pool.name: pool.replicas for pool in status.pools}

@@ -18,7 +18,7 @@ from gateway.units import format_period, format_size
 from gateway.volumes.attributes import FS_DEFAULT
 
 _VOLUME, _FILE_SYSTEM = "volume: ", "file system: "
-_OF_ONE_SERVER = ("silent", "self-check", "bad blocks", "space", "stalled", "outpaced")
+_OF_ONE_SERVER = ("silent", "self-check", "bad blocks", "slow", "space", "stalled", "outpaced")
 """These keys need a report of the chunkserver, or give way to a fault of its whole machine."""
 _DEGRADED = "have a missing, offline or lagging member"
 
@@ -251,6 +251,8 @@ def of_disk(server: Chunkserver) -> Iterator[Problem]:
             "replace the disk; its replicas are re-created on other chunkservers",
             key=f"disk {server.id}",
         )
+    if slow := of_slow_disk(server):
+        yield slow
     if server.refused and not server.online:
         yield Problem(
             f"the MDS refused to admit {name}: {server.refused}", key=f"refused {server.id}"
@@ -271,6 +273,19 @@ def of_disk(server: Chunkserver) -> Iterator[Problem]:
             "add chunkservers, trim volumes, or delete volumes with --permanent",
             key=f"space {server.id}",
         )
+
+
+def of_slow_disk(server: Chunkserver) -> Problem | None:
+    """A chunkserver whose disk hangs falls silent, so its last report still counts."""
+    if not server.slow or server.disk_error:
+        return None
+    name = f"chunkserver {server.id}"
+    return Problem(
+        f"the disk of {name} ({server.place}) is slow or hangs: writes take over a second",
+        f"check the disk of {name} and the kernel's log on {server.server}, and replace the disk "
+        "if it stays slow",
+        key=f"slow {server.id}",
+    )
 
 
 def of_repair(status: Status) -> Iterator[Problem]:

@@ -281,6 +281,7 @@ def _chunkserver(
         mount_point=server.disk.mount_point or None,
         devices=devices.describe(server.disk),
         given_up=server.given_up or None,
+        slow=server.slow,
     )
 
 

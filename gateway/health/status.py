@@ -108,6 +108,8 @@ class Chunkserver:
     given_up: str | None = field(default=None, metadata=OMIT_IF_NONE)
     """With "machine", the cluster has continued without its machine, which must stay off. With
     "disk", it has also given up this disk's data."""
+    slow: bool = False
+    """Small writes keep taking more than a second. Measured only where the minimum is 1."""
 
     @property
     def place(self) -> str:
@@ -139,7 +141,7 @@ class Chunkserver:
     def is_impaired(self) -> bool:
         """Whether the cluster needs this disk, and cannot rely on it."""
         is_down = not self.online or self.disk_error or self.unreachable or self.self_check
-        is_damaged = self.is_failing or (self.scrub and self.scrub.bad_blocks)
+        is_damaged = self.is_failing or self.slow or (self.scrub and self.scrub.bad_blocks)
         return self.needed and bool(is_down or is_damaged or self.is_full or self.lagging)
 
     @property
@@ -161,6 +163,8 @@ class Chunkserver:
             parts = [f"unstable: unreachable for {silence}"]
         if self.unreachable or self.self_check:
             parts.append("unreachable")
+        if self.slow:
+            parts.append("slow")
         if self.retiring:
             parts.append("retiring" if self.copysets else "retired")
         if self.lagging:

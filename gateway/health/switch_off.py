@@ -71,8 +71,9 @@ def _of_copysets(survey: Survey, stopping: set[int]) -> Iterator[Obstacle]:
     """Each copyset must keep a majority that takes writes, or a replica that can do so alone."""
     unfit = dict(_unfit(survey.status))
     failing = {one.id for one in survey.status.chunkservers if one.is_failing}
+    slow = {one.id for one in survey.status.chunkservers if one.slow}
     lacking, weakened, sole = 0, 0, 0
-    blocked, at_risk = [], []
+    blocked, slowed, at_risk = [], [], []
     for copyset in survey.copysets:
         members = {one.chunkserver_id for one in copyset.members}
         voters = {one.chunkserver_id for one in copyset.members if not one.learner}
@@ -88,6 +89,8 @@ def _of_copysets(survey: Survey, stopping: set[int]) -> Iterator[Obstacle]:
             weakened += 1
         elif not _keeps_majority(copyset, others - unfit.keys()):
             blocked.append(others & unfit.keys())
+        elif not _keeps_majority(copyset, others - unfit.keys() - slow):
+            slowed.append(others & slow)
         elif not _keeps_majority(copyset, others - unfit.keys() - failing):
             at_risk.append(others & failing)
     if sole:
@@ -101,10 +104,10 @@ def _of_copysets(survey: Survey, stopping: set[int]) -> Iterator[Obstacle]:
     if blocked:
         causes = [f"chunkserver {i} {unfit[i]}" for i in sorted(set().union(*blocked))]
         yield Obstacle(f"{len(blocked)} copysets would take no writes: {listed(causes)}")
-    if at_risk:
-        names = listed([*map(str, sorted(set().union(*at_risk)))])
-        what = f"{len(at_risk)} copysets would depend on the failing disk of chunkserver {names}"
-        yield Obstacle(what, is_permanent=True)
+    for kind, disks in (("slow", slowed), ("failing", at_risk)):
+        if names := listed([*map(str, sorted(set().union(*disks)))]):
+            what = f"{len(disks)} copysets would depend on the {kind} disk of chunkserver {names}"
+            yield Obstacle(what, is_permanent=kind == "failing")
 
 
 def _unfit(status: Status) -> Iterator[tuple[int, str]]:

@@ -374,6 +374,7 @@ class Heartbeats:
             epoch_revision=request.epoch_revision,
             unreachable=request.unreachable[: chunkservers.TEXT_MAX],
             transport=transport_of(request),
+            disk_pace=request.disk_pace if request.HasField("disk_pace") else 0,
         )
 
     async def _reclaim_done(self, request: Any, _: bytes, peer: Peer) -> Reply:

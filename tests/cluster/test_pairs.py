@@ -118,6 +118,7 @@ def test_writes_continue_while_a_disk_hangs_and_while_the_pool_grows(site, tmp_p
     try:
         writer.prove_unblocked()
         site.await_fault("node2 has had the only current copy")
+        site.await_fault("is slow or hangs")
     finally:
         slow.unlink()
     site.await_ready()

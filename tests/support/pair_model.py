@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """disk_model.Model with the machines node1 and node2, in a pool whose minimum is one replica."""
 
+from gateway.proto.cluster_pb2 import PACE_QUICK
 from gateway.proto.pools_pb2 import SetPoolReplicasRequest
 
 from support.disk_model import Disk, Model
@@ -14,6 +15,8 @@ class _Disk(Disk):
     async def heartbeat(self, request):
         for report in request.copysets if self in self.model.unusable else ():
             setattr(report, self.model.unusable[self], True)
+        if pace := self.model.paces.get(self, PACE_QUICK):
+            request.disk_pace = pace
         return await super().heartbeat(request)
 
 
@@ -24,6 +27,8 @@ class PairModel(Model):
         await self.start(copysets, default=2)
         self.hung = set()
         """Disks that report, but neither vote nor ask."""
+        self.paces = {}
+        """Of the disks that are not quick. None: it is of a release that does not say."""
         self.unusable = {}
         """Disks whose replicas report that they are "silent" or "incomplete"."""
         for _ in range(disks):

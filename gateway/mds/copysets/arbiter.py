@@ -2,8 +2,8 @@
 """Chooses which of two voters gets an open grant, and when a demoted replica may vote again.
 
 Any choice is safe. These keep a volume's copysets usable from one machine when the link between
-the machines is cut, and keep a failing disk from stopping IO again and again. Nothing is stored.
-To be used where transactions run.
+the machines is cut, and keep a failing or slow disk from stopping IO again and again. Nothing is
+stored. To be used where transactions run.
 """
 
 import math
@@ -42,12 +42,15 @@ class Arbiter:
         """Whether the asker may continue without the chunkserver `other` now."""
         if report.leader:
             return True
-        zone, other_zone = self._zone(copysets.chunkserver_of(report.member_id)), self._zone(other)
-        held = self._held()
-        if (-held[zone], zone) <= (-held[other_zone], other_zone):
-            return True
-        liveness = self._liveness
+        asker = copysets.chunkserver_of(report.member_id)
+        zone, other_zone = self._zone(asker), self._zone(other)
+        held, liveness = self._held(), self._liveness
         responding = liveness.reporting(now_ms, liveness.leader_timeout_ms)
+        is_preferred = (-held[zone], zone) <= (-held[other_zone], other_zone)
+        if other in responding and (self.is_slower(asker, other) or self.is_slower(other, asker)):
+            is_preferred = self.is_slower(other, asker)
+        if is_preferred:
+            return True
         if other in responding:
             rival = liveness.seen[other].report(place_of(report))
             is_contested = rival is not None and rival.HasField("asking_ms")
@@ -55,6 +58,18 @@ class Arbiter:
         is_cut_off = held[other_zone] > held[zone] and other_zone not in map(self._zone, responding)
         self.is_misplaced |= is_cut_off and now_ms >= self.leads_until_ms
         return not self.is_misplaced
+
+    def _pace(self, chunkserver: int) -> int:
+        presence = self._liveness.seen.get(chunkserver)
+        return presence.disk_pace if presence is not None else 0
+
+    def is_slower(self, chunkserver: int, other: int) -> bool:
+        """Whether the disk is slow, and the other one is known to be quick (decision 113)."""
+        return self._pace(chunkserver) == cl.PACE_SLOW and self._pace(other) == cl.PACE_QUICK
+
+    def keeps_pace(self, chunkserver: int, leader: int) -> bool:
+        """Whether nothing suggests that the disk would slow down that leader's writes."""
+        return self._pace(chunkserver) <= max(self._pace(leader), cl.PACE_QUICK)
 
     def _zone(self, chunkserver: int) -> str:
         record = self._table.servers.get(chunkserver)

@@ -56,6 +56,8 @@ class Presence:
     unreachable: str = ""
     """Why its own new connections to its address fail."""
     transport: Transport | None = None
+    disk_pace: int = 0
+    """A DiskPace; 0 if it is of a release that does not say."""
     excused_ms: int = 0
     """The part of its silence since ``seen_ms`` that this server has caused."""
     _by_copyset: dict[CopysetKey, cl.CopysetReport] | None = field(default=None, init=False)
@@ -64,6 +66,10 @@ class Presence:
     def has_room(self) -> bool:
         """For new data; also if it is of a version that does not say."""
         return self.space is None or self.space.shortage == cl.SpaceReport.NONE
+
+    @property
+    def is_slow(self) -> bool:
+        return self.disk_pace == cl.PACE_SLOW
 
     @property
     def room_bytes(self) -> int:

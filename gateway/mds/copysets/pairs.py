@@ -6,7 +6,7 @@ To be used where transactions run.
 """
 
 import logging
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 from gateway.mds.copysets import changes, copysets, grants, pool
@@ -95,8 +95,19 @@ class Pairs:
             return True
         is_open = self._table.grants.state(key) == Grant.OPEN
         return len(report.members) == 2 and (
-            not is_open or self.arbiter.has_stalled_follower(report, now_ms)
+            not is_open
+            or self.arbiter.has_stalled_follower(report, now_ms)
+            or self._slower_voter(report) is not None
         )
+
+    def _slower_voter(self, report: cl.CopysetReport) -> int | None:
+        """The one of two voters whose disk is slow, if the other one's is not."""
+        voters = _members(report, learners=False)
+        disks = [*map(copysets.chunkserver_of, voters)]
+        for at in (0, 1) if len(voters) == 2 else ():
+            if self.arbiter.is_slower(disks[at], disks[1 - at]):
+                return voters[at]
+        return None
 
     def _decide(self, case: _Case, of_pool: st.PoolRecord, planned: Step | None) -> Step | None:
         report = case.report
@@ -113,10 +124,31 @@ class Pairs:
             return step
         if not is_settled:
             return None
-        for step in (self._return(case), planned, self._release(case, of_pool, voters)):
-            if step is not None and (guarded := self._guard(case, step, voters)) is not None:
+        if of_pool.continues_alone and (step := self._leave_slow_disk(case, voters)):
+            return step
+        for step in (*self._returns(case), planned, self._release(case, of_pool, voters)):
+            if step is None or (of_pool.continues_alone and self._would_slow(case, step, voters)):
+                continue
+            if (guarded := self._guard(case, step, voters)) is not None:
                 return guarded
         return None
+
+    def _leave_slow_disk(self, case: _Case, voters: Sequence[int]) -> Step | None:
+        """A slow leader hands over first, and its successor then demotes it."""
+        slow = self._slower_voter(case.report)
+        if slow is None:
+            return None
+        if slow != case.report.member_id:
+            return self._demotion(case, is_asked=True)
+        transfer = self._transfer(case, voters)
+        return transfer and self._guard(case, transfer, voters)
+
+    def _would_slow(self, case: _Case, step: Step, voters: Sequence[int]) -> bool:
+        """Every write waits for a second voter, but not for a third."""
+        if step.kind != Step.PROMOTE or len(voters) != 1:
+            return False
+        disks = map(copysets.chunkserver_of, (step.member_id, case.report.member_id))
+        return not self.arbiter.keeps_pace(*disks)
 
     def _demotion(self, case: _Case, *, is_asked: bool) -> Step | None:
         report, voters = case.report, case.recorded_voters
@@ -139,15 +171,14 @@ class Pairs:
         step.voters = 2
         return step
 
-    def _return(self, case: _Case) -> Step | None:
-        """Promotes an outdated replica that has caught up."""
+    def _returns(self, case: _Case) -> Iterator[Step]:
+        """The promotions of the outdated replicas that have caught up."""
         outdated = changes.outdated_of(case.txn, case.record)
         for member in _members(case.report, learners=True):
             chunkserver = copysets.chunkserver_of(member)
             is_due = chunkserver in outdated and self.arbiter.may_return(chunkserver, case.now_ms)
             if is_due and self._is_current(case, member):
-                return case.step(Step.PROMOTE, member)
-        return None
+                yield case.step(Step.PROMOTE, member)
 
     def _release(self, case: _Case, of_pool: st.PoolRecord, voters: Sequence[int]) -> Step | None:
         """A transfer begins the higher term that opens an unused grant."""
@@ -155,6 +186,9 @@ class Pairs:
         is_unneeded = state == Grant.CLOSED and not pool.gives_grants(of_pool)
         if len(voters) != 2 or state == Grant.OPEN or is_unneeded:
             return None
+        return self._transfer(case, voters)
+
+    def _transfer(self, case: _Case, voters: Sequence[int]) -> Step | None:
         others = [m for m in voters if m != case.report.member_id and self._is_current(case, m)]
         return case.step(Step.TRANSFER, others[0]) if others else None
 

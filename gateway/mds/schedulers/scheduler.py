@@ -359,7 +359,8 @@ class Scheduler:
             if i not in held or i not in leads or not self.liveness.is_steady(i, now_ms):
                 continue
             fair[i] = len(held[i]) / self.table.pools[changes.pool_of(server)].replicas
-            if not server.retiring and not server.disk_error and self.liveness.seen[i].has_room:
+            presence = self.liveness.seen[i]
+            if presence.has_room and not (server.retiring or server.disk_error or presence.is_slow):
                 above[i] = len(leads[i]) - fair[i]
         numbers = {i: len(leads[i]) for i in fair}
         return {i: leads[i] for i in fair}, above, imbalance(numbers, fair) > TOLERANCE

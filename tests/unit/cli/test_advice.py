@@ -44,7 +44,7 @@ def test_one_that_is_well_needs_nothing() -> None:
 def test_degraded_is_told_from_unavailable_and_since_when(capsys: Any) -> None:
     one = described({"online": False}, counted={"degraded": 8, "degraded_since_s": 3600})
     assert (one.state, one.since) == ("degraded", "1970-01-01T01:00:00+00:00")
-    assert one.next[0] == "start chunkserver 1: /srv/disk at 10.0.0.1:6710"
+    assert one.next[0].startswith("start chunkserver 1: /srv/disk at 10.0.0.1:6710; if it runs")
     assert "retire 1 --to" in one.next[1]
     assert not any("force" in step for step in one.next)
     status._show(one)

@@ -84,7 +84,7 @@ def test_no_other_module_writes_a_grant():
         for path in (ROOT / "gateway").rglob("*.py")
         if re.search(r"Space\.GRANTS|GrantRecord", path.read_text())
     }
-    readers = {"copysets/table.py", "store/seal.py"}
+    readers = {"copysets/table.py", "store/__init__.py", "store/seal.py"}
     deleters = {"store/backup.py", "store/migration.py", "rebuild/repair.py"}
     assert users - readers - deleters == {"copysets/grants.py"}
 

@@ -239,6 +239,63 @@ async def test_disk_that_hangs_again_and_again_is_promoted_later(pair):
     assert pair.serving_machines() == {BOTH}
 
 
+@pytest.mark.parametrize(("slow", "quick"), [("node1", "node2"), ("node2", "node1")])
+async def test_slow_disk_is_named_and_left_behind_while_it_alone_is_slow(mds, slow, quick):
+    pair = await PairModel(mds).start_pair(disks=1)
+    [disk], [other] = pair.of(slow), pair.of(quick)
+
+    async def serving_with(own, others):
+        pair.paces = {disk: own, other: others}
+        await pair.settle()
+        await pair.tick(1)
+        return pair.serving_machines()
+
+    for others in (cl.PACE_SLOW, cl.PACE_DOUBTFUL, None):
+        assert await serving_with(cl.PACE_SLOW, others) == {BOTH}
+    assert f"the slow disk of chunkserver {disk.id}" in await obstacles(pair, quick)
+    assert await serving_with(cl.PACE_DOUBTFUL, cl.PACE_QUICK) == {BOTH}
+    for own in (cl.PACE_SLOW, cl.PACE_SLOW, cl.PACE_DOUBTFUL, cl.PACE_SLOW):
+        assert await serving_with(own, cl.PACE_QUICK) == {frozenset({quick})}
+    assert f"disk of chunkserver {disk.id} (/data/{disk.number}) is slow" in await faults(pair)
+    assert (await pair.status()).next[0].startswith(f"check the disk of chunkserver {disk.id}")
+    assert not await obstacles(pair, slow)
+    assert await serving_with(cl.PACE_SLOW, cl.PACE_SLOW) == {BOTH}
+    assert await serving_with(cl.PACE_SLOW, cl.PACE_QUICK) == {frozenset({quick})}
+    assert await serving_with(cl.PACE_QUICK, cl.PACE_QUICK) == {BOTH}
+    assert (await pair.status()).ready
+
+
+@pytest.mark.parametrize(("slow", "quick"), [("node1", "node2"), ("node2", "node1")])
+async def test_slow_disk_gets_the_grant_only_if_the_quick_one_does_not_ask(mds, slow, quick):
+    pair = await PairModel(mds).start_pair(disks=1)
+    [disk], [other] = pair.of(slow), pair.of(quick)
+    pair.paces = {disk: cl.PACE_SLOW}
+    for group in pair.groups.values():
+        group.leader, group.asking, group.refuses = 0, set(), True
+    await disk.beat(disk)
+    first, second = pair.groups.values()
+    first.asking, second.asking = set(first.voters), {disk.id}
+    first.refuses = second.refuses = False
+    pair.service.context.liveness.seen[other.id].reports[0].asking_ms = 0
+    for one in (disk, other):
+        await one.beat(one)
+    assert (first.voters, second.voters) == ({other.id}, {disk.id})
+
+
+async def test_slow_disk_can_be_retired_and_keeps_its_vote_with_a_minimum_of_two(pair):
+    slow = pair.of("node2")[0]
+    await pair.set_minimum(2)
+    pair.paces = {slow: cl.PACE_SLOW}
+    await pair.settle()
+    assert pair.serving_machines() == {BOTH}
+    await pair.set_minimum(1)
+    await pair.settle()
+    assert pair.serving_machines() == {BOTH, NODE1}
+    await pair.retire(slow)
+    await pair.settle()
+    assert (slow.replicas, (await pair.status()).faults) == ({}, ())
+
+
 async def test_second_reboot_is_unsafe_until_the_return_has_ended(pair):
     await pair.switch("node2", on=False)
     pair.sizes.update(dict.fromkeys(pair.groups, GIB))

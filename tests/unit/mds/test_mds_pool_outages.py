@@ -49,9 +49,6 @@ async def start(mds, name):
             await model.add("node3")
         await change(model, replicas, minimum)
         await model.settle()
-    if not model.of("node3"):
-        await model.add("node3")
-        await model.settle()
     return model
 
 
@@ -91,6 +88,9 @@ async def check_end(model, replicas):
 
 async def change_during_outage(mds, name, down, replicas, minimum):
     model = await start(mds, name)
+    if not model.of("node3") and (replicas == 3 or down == "node3"):
+        await model.add("node3")
+        await model.settle()
     before = (await model.status()).pools[0]
     if down == "holder":
         await model.switch("node2", on=False)
