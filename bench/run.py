@@ -55,6 +55,7 @@ from pauses import measure_failover, measure_idle, measure_pauses, measure_rejoi
 from rdma_ratio import measure_rdma
 from replica_report import EVENTS, judge_replicas, print_replicas
 from rpc_instructions import measure_instructions
+from slow_disk import measure_slow_disk
 from snapshots import SnapshotLoads, judge_snapshots
 from status import measure_status
 from steady import measure_steady
@@ -68,6 +69,7 @@ _PARTS += ("csi", "ceph", "web", "status", "steady", "iscsi-copy", "iscsi-portal
 _PARTS += ("fs", "fs-large", "fs-names", "fs-s3", "fs-services", "last-release")
 _PARTS += ("replica-pauses", "replica-failover", "replica-idle", "replica-tls")  # parts of replicas
 _PARTS += ("witness", "witness-pauses", "witness-catch-up", "witness-writes", "catch-up-space")
+_PARTS += ("witness-slow-disk",)
 _PARTS += ("rpc", "checksums", "rdma", "availability", "floating", "catch-up", *compare_loads.PARTS)
 
 
@@ -123,6 +125,7 @@ def measure_ratios(
     for part, measure_pair in (
         ("witness-pauses", partial(measure_pair_pauses, folder)),
         ("witness-catch-up", partial(measure_pair_catch_up, folder)),
+        ("witness-slow-disk", partial(measure_slow_disk, folder)),
         ("witness-writes", partial(compare_pair_writes, folder, rounds)),
     ):
         if not only or only & {"witness", part}:

@@ -11,7 +11,16 @@ from typing import Any
 
 from gateway import releases
 from gateway.errors import StorageError
-from gateway.mds.copysets import changes, chunkservers, copysets, identity, moves, pool, reach, survey
+from gateway.mds.copysets import (
+    changes,
+    chunkservers,
+    copysets,
+    identity,
+    moves,
+    pool,
+    reach,
+    survey,
+)
 from gateway.mds.copysets.destinations import Destinations
 from gateway.mds.copysets.liveness import CopysetKey, Presence, place_of
 from gateway.mds.doors.context import Context

@@ -400,7 +400,7 @@ def status(
                 line.transport.CopyFrom(presence.transport)
             line.metrics = presence.metrics
             line.unreachable = presence.unreachable
-            line.slow = presence.is_slow
+            line.slow = presence.disk_pace == cl.PACE_SLOW
     return response
 
 

@@ -117,11 +117,13 @@ def test_writes_continue_while_a_disk_hangs_and_while_the_pool_grows(site, tmp_p
     slow.touch()
     try:
         writer.prove_unblocked()
+        writer.pause()
         site.await_fault("node2 has had the only current copy")
         site.await_fault("is slow or hangs")
     finally:
         slow.unlink()
     site.await_ready()
+    writer.resume()
     stack.add_chunkserver("--zone", "node3", "--server", "node3")
     stack.copygate("pool", "set", "default", "--replicas", "3")
     site.await_ready()

@@ -31,6 +31,7 @@ class Group:
     silent: set[int] = field(default_factory=set)
     asking: set[int] = field(default_factory=set)
     """The members that ask for the grant."""
+    asking_ms: int = 5000
 
     def voters_at(self) -> set[int]:
         """Their chunkservers."""
@@ -144,7 +145,8 @@ class Chunkserver:
             logical_pool_id=key[0], copyset_id=key[1], leader=group.leader == member,
             applied_index=group.last_index, member_id=member, term=group.term,
             last_index=group.last_index - group.behind.get(member, 0),
-            silent=member in group.silent, asking_ms=5000 if member in group.asking else None,
+            silent=member in group.silent,
+            asking_ms=group.asking_ms if member in group.asking else None,
         )  # fmt: skip
         if report.leader:
             report.members_index = group.index

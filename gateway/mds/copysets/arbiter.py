@@ -16,6 +16,8 @@ from gateway.proto import cluster_pb2 as cl
 
 HEAD_START_MS = 3000
 """The preferred zone has this long to ask."""
+BOTH_SLOW_MS = 15_000
+"""Two slow disks keep each other waiting. Only a wait this long means that one has failed."""
 STALLED_MS = 3000
 """After one leader has demoted a follower, the others demote that disk's replicas for this long."""
 EPISODE_MS = 10_000
@@ -40,12 +42,15 @@ class Arbiter:
 
     def allows(self, report: cl.CopysetReport, other: int, now_ms: int) -> bool:
         """Whether the asker may continue without the chunkserver `other` now."""
+        asker, liveness = copysets.chunkserver_of(report.member_id), self._liveness
+        responding = liveness.reporting(now_ms, liveness.leader_timeout_ms)
+        are_slow = min(self._pace(asker), self._pace(other)) > cl.PACE_QUICK
+        if are_slow and other in responding and report.asking_ms < BOTH_SLOW_MS:
+            return False
         if report.leader:
             return True
-        asker = copysets.chunkserver_of(report.member_id)
         zone, other_zone = self._zone(asker), self._zone(other)
-        held, liveness = self._held(), self._liveness
-        responding = liveness.reporting(now_ms, liveness.leader_timeout_ms)
+        held = self._held()
         is_preferred = (-held[zone], zone) <= (-held[other_zone], other_zone)
         if other in responding and (self.is_slower(asker, other) or self.is_slower(other, asker)):
             is_preferred = self.is_slower(other, asker)

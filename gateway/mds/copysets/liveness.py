@@ -68,8 +68,8 @@ class Presence:
         return self.space is None or self.space.shortage == cl.SpaceReport.NONE
 
     @property
-    def is_slow(self) -> bool:
-        return self.disk_pace == cl.PACE_SLOW
+    def may_be_slow(self) -> bool:
+        return self.disk_pace > cl.PACE_QUICK
 
     @property
     def room_bytes(self) -> int:

@@ -358,9 +358,11 @@ class Scheduler:
         for i, server in list(self.table.servers.items()):
             if i not in held or i not in leads or not self.liveness.is_steady(i, now_ms):
                 continue
-            fair[i] = len(held[i]) / self.table.pools[changes.pool_of(server)].replicas
-            presence = self.liveness.seen[i]
-            if presence.has_room and not (server.retiring or server.disk_error or presence.is_slow):
+            of_pool = self.table.pools[changes.pool_of(server)]
+            if of_pool.continues_alone and self.liveness.seen[i].may_be_slow:
+                continue  # an election would wait for its vote, and end in a demotion
+            fair[i] = len(held[i]) / of_pool.replicas
+            if not server.retiring and not server.disk_error and self.liveness.seen[i].has_room:
                 above[i] = len(leads[i]) - fair[i]
         numbers = {i: len(leads[i]) for i in fair}
         return {i: leads[i] for i in fair}, above, imbalance(numbers, fair) > TOLERANCE

@@ -6,11 +6,11 @@ import os
 import threading
 
 import pytest
+from gateway.proto.cluster_pb2 import PACE_DOUBTFUL, PACE_QUICK, PACE_SLOW
 from support.waiting import eventually
 
 from gateway.chunkserver import pace
 from gateway.chunkserver.pace import CHECK_S, Pace, Probes
-from gateway.proto.cluster_pb2 import PACE_DOUBTFUL, PACE_QUICK, PACE_SLOW
 
 MIB = 1 << 20
 

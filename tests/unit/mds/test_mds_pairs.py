@@ -282,6 +282,19 @@ async def test_slow_disk_gets_the_grant_only_if_the_quick_one_does_not_ask(mds, 
     assert (first.voters, second.voters) == ({other.id}, {disk.id})
 
 
+async def test_one_of_two_slow_disks_continues_alone_only_after_a_long_wait(mds):
+    pair = await PairModel(mds).start_pair(disks=1)
+    pair.paces = dict.fromkeys(pair.disks.values(), cl.PACE_SLOW)
+    await pair.beat()
+    pair.hung = set(pair.of("node2"))
+    await pair.tick()
+    assert await pair.grants() == {"OPEN"}
+    for group in pair.groups.values():
+        group.asking_ms = 15_000
+    await pair.tick()
+    assert pair.serving_machines() == {NODE1}
+
+
 async def test_slow_disk_can_be_retired_and_keeps_its_vote_with_a_minimum_of_two(pair):
     slow = pair.of("node2")[0]
     await pair.set_minimum(2)
