@@ -104,10 +104,15 @@ def _of_copysets(survey: Survey, stopping: set[int]) -> Iterator[Obstacle]:
     if blocked:
         causes = [f"chunkserver {i} {unfit[i]}" for i in sorted(set().union(*blocked))]
         yield Obstacle(f"{len(blocked)} copysets would take no writes: {listed(causes)}")
-    for kind, disks in (("slow", slowed), ("failing", at_risk)):
-        if names := listed([*map(str, sorted(set().union(*disks)))]):
-            what = f"{len(disks)} copysets would depend on the {kind} disk of chunkserver {names}"
-            yield Obstacle(what, is_permanent=kind == "failing")
+    yield from _dependence("slow", slowed, is_permanent=False)
+    yield from _dependence("failing", at_risk, is_permanent=True)
+
+
+def _dependence(kind: str, disks: Sequence[set[int]], *, is_permanent: bool) -> Iterator[Obstacle]:
+    if disks:
+        names = listed([*map(str, sorted(set().union(*disks)))])
+        what = f"{len(disks)} copysets would depend on the {kind} disk of chunkserver {names}"
+        yield Obstacle(what, is_permanent)
 
 
 def _unfit(status: Status) -> Iterator[tuple[int, str]]:
