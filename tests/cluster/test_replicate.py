@@ -3,7 +3,6 @@
 
 import functools
 import random
-import subprocess
 import time
 from collections.abc import Iterator
 from dataclasses import replace
@@ -11,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from support import libnbd
+from support import forked, libnbd
 from support.stack import Stack, hanging
 from support.tools import CLEAN_ENV, COPYGATE, copygate, copygate_json, same
 from support.up import Up
@@ -354,12 +353,12 @@ def test_whatever_is_killed_it_goes_on(sites: tuple[Site, Site]) -> None:
     here, there = sites
     here.change(1, 200)
     command = [COPYGATE, *here.where, "replicate", "vol1", "--to", there.mds]
-    process = subprocess.Popen([*command, "--every", "1s", "--rate", "20M"], env=CLEAN_ENV)
+    process = forked.Popen([*command, "--every", "1s", "--rate", "20M"], env=CLEAN_ENV)
     try:
         wait_until(lambda: bool(there.ask("replicas")), "a replica")
         process.kill()
         process.wait()
-        process = subprocess.Popen([*command, "--every", "1s"], env=CLEAN_ENV)
+        process = forked.Popen([*command, "--every", "1s"], env=CLEAN_ENV)
         wait_until(lambda: there.last() != "None", "a state")
         for site, seed in ((there, 2), (here, 3)):
             here.change(seed, 100)

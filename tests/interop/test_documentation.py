@@ -7,11 +7,13 @@ command has to be one or the other.
 
 import os
 import re
+import shlex
 import signal
 import subprocess
 from pathlib import Path
 
 import pytest
+from support import forked
 from support.fs import Shares, needs_fuse
 from support.process import free_port
 from support.stack import Stack
@@ -139,17 +141,16 @@ def execute(document: str, replaced: dict[str, str], folder: Path, stack: Stack)
         command = documented
         for old, new in replaced.items():
             command = command.replace(old, new)
-        done = subprocess.run(
-            ["bash", "-c", command],
-            cwd=folder,
-            env=environment,
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            timeout=LIMIT_S,
-            check=False,
-        )
-        assert done.returncode == 0, f"{command}\n{done.stdout}{done.stderr}"
+        argv = ["bash", "-c", command]
+        if re.fullmatch(r"copygate [-\w @/.,:=]*(#.*)?", command):  # it can be forked
+            argv = [COPYGATE, *shlex.split(command, comments=True)[1:]]
+        pipes = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+        with forked.Popen(argv, cwd=folder, env=environment, text=True, **pipes) as process:
+            try:
+                out, err = process.communicate(timeout=LIMIT_S)
+            finally:
+                process.kill()
+        assert process.returncode == 0, f"{command}\n{out}{err}"
     return here
 
 
