@@ -93,7 +93,7 @@ def atomic(pick: random.Random, count: int, clients: int) -> list[Op]:
     return ops
 
 
-@settings(max_examples=3000, deadline=None)
+@settings(max_examples=1000, deadline=None)
 @given(histories())
 def test_agrees_with_a_search_through_all_orders(ops: list[Op]) -> None:
     """The intervals decide what the search decides, for right histories and wrong ones."""

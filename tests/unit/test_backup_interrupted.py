@@ -17,7 +17,7 @@ from obstore.store import MemoryStore
 from support.backup_records import backup_id
 from support.memory_target import MemoryTarget, MemoryVolume
 
-from gateway.backup import hold
+from gateway.backup import hold, layout
 from gateway.backup.about import ABOUT
 from gateway.backup.layout import Range
 from gateway.backup.names import new_id
@@ -27,10 +27,14 @@ from gateway.backup.target import Target
 from gateway.backup.write import NOTE_PIECES, Writer
 from gateway.errors import BusyError, NotFoundError, StorageError
 
-BLOCK = 256 << 10
-"""Large enough for a piece of its own."""
+BLOCK = 16 << 10
 SIZE = 4 * NOTE_PIECES * BLOCK
 A, B = backup_id(10), backup_id(11)
+
+
+@pytest.fixture(autouse=True)
+def _a_piece_for_each_block(monkeypatch):
+    monkeypatch.setattr(layout, "SMALL", layout.PIECE // BLOCK)
 
 
 class DeadError(Exception):
