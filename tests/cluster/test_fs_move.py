@@ -57,11 +57,11 @@ def at_step(cluster, number, action):
     return done
 
 
-def each_step(cluster, trial):
+def each_step(cluster, trial, stride=1):
     """Calls `trial(number, source, target)` until it returns False: the move has fewer steps.
     Then the file system must be whole on one service, and a repeated move must succeed."""
     source, target, content, ends = cluster.a, cluster.b, cluster.a.content(), set()
-    for number in itertools.count(1):
+    for number in itertools.count(1, stride):
         has_happened = trial(number, source, target)
         cluster.on_step = lambda: None
         owner = cluster.owner()
@@ -88,6 +88,14 @@ def start_move(pool, session, target):
     "victims", ["command", "source", "target", "source-target", "command-source-target"]
 )
 def test_kill_at_every_step_leaves_it_whole_on_one_service(cluster, monkeypatch, victims):
+    kill_at_steps(cluster, monkeypatch, victims, stride=1)
+
+
+def test_kill_of_all_at_every_third_step_leaves_it_whole_on_one_service(cluster, monkeypatch):
+    kill_at_steps(cluster, monkeypatch, "command-source-target", stride=3)
+
+
+def kill_at_steps(cluster, monkeypatch, victims, stride):
     command = cluster.connect()
     if "command" in victims:
         monkeypatch.setattr(objects, "FIRST_PATIENCE", timedelta(0))
@@ -118,7 +126,7 @@ def test_kill_at_every_step_leaves_it_whole_on_one_service(cluster, monkeypatch,
         return killed.is_set()
 
     # A command that lives continues when the service is back.
-    assert each_step(cluster, trial) == {True, "command" not in victims}
+    assert each_step(cluster, trial, stride) == {True, "command" not in victims}
 
 
 @pytest.mark.timeout(10 * LIMIT_S)
