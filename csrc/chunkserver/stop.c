@@ -31,9 +31,6 @@ static void stop_step(struct cg_timer *timer) {
         cg_store_checkpoint(store);
     }
     if (server->stop_stage == STOP_CHECKPOINT && (late || !cg_store_checkpointing(store))) {
-        if (!late) {
-            cg_store_save_changes(store);
-        }
         cg_reactor_stop(server->reactor);
         return;
     }

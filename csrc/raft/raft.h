@@ -294,6 +294,10 @@ void cg_raft_compact(struct cg_raft *raft, uint64_t index);
 // has the state up to `index`.
 void cg_raft_snapshot_sent(struct cg_raft *raft, uint64_t peer, uint64_t index, bool ok);
 
+// The entry `index` of `term` is known to be committed. A follower commits its own entries of that
+// term up to there, although the leader may no longer have them to compare.
+void cg_raft_committed_elsewhere(struct cg_raft *raft, uint64_t index, uint64_t term);
+
 // Returns true if this server can install a snapshot at `index`: the index is above its commit
 // index, and it is neither the leader nor retired.
 bool cg_raft_snapshot_wanted(const struct cg_raft *raft, uint64_t index);

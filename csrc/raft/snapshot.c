@@ -32,6 +32,17 @@ void cg_raft_snapshot_sent(struct cg_raft *raft, uint64_t id, uint64_t index, bo
     raft_start_probe(peer, next);
 }
 
+// One leader wrote all entries of a term, so those before a committed one are committed too [3.5].
+void cg_raft_committed_elsewhere(struct cg_raft *raft, uint64_t index, uint64_t term) {
+    index = index < raft->durable_index ? index : raft->durable_index;
+    if (raft->role == CG_RAFT_FOLLOWER && index > raft->commit_index &&
+        log_terms_at(&raft->log, index) == term) {
+        raft_set_commit(raft, index);
+        raft->verified = raft->verified > index ? raft->verified : index;
+    }
+    raft_check(raft);
+}
+
 bool cg_raft_snapshot_wanted(const struct cg_raft *raft, uint64_t index) {
     return raft->role != CG_RAFT_RETIRED && raft->role != CG_RAFT_LEADER &&
            index > raft->commit_index;

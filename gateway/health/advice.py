@@ -9,7 +9,7 @@ from gateway import releases
 from gateway.health import faults, outages, pairs
 from gateway.health.condition import CEPH_FULL, THEN
 from gateway.health.scrub import BadBlock
-from gateway.health.status import Status
+from gateway.health.status import Chunkserver, Status
 from gateway.rpc.curvebs import RECYCLE_BIN
 
 SHOWN = 5
@@ -205,9 +205,33 @@ def _disks(status: Status) -> Iterator[str]:
     yield from _bad_blocks(status)
 
 
+def _absent_peers(status: Status, server: Chunkserver) -> Iterator[str]:
+    """The machines that are away and may have another replica of the server's blocks."""
+    replicas = {pool.name: pool.replicas for pool in status.pools}
+    if replicas.get(server.pool or "", status.replicas) == 1:
+        return
+    for other in status.chunkservers:
+        is_apart = not other.zone or other.zone != server.zone
+        is_peer = other.pool == server.pool and is_apart and other.copysets
+        if is_peer and not other.online and not other.given_up and not other.disk_error:
+            yield other.server or f"chunkserver {other.id}"
+
+
 def _bad_blocks(status: Status) -> Iterator[str]:
-    scrubs = [s.scrub for s in status.chunkservers if s.scrub and s.scrub.bad_blocks]
+    damaged = [(s, s.scrub) for s in status.chunkservers if s.scrub and s.scrub.bad_blocks]
+    scrubs = [scrub for _, scrub in damaged]
     bad = [block for scrub in scrubs for block in scrub.bad]
+    replicas = Counter(at for scrub in scrubs for at in {(b.chunk, b.offset) for b in scrub.bad})
+    if away := sorted({name for server, _ in damaged for name in _absent_peers(status, server)}):
+        yield (
+            f"the return of {' or '.join(away[:SHOWN])} may repair the bad blocks below; "
+            "only if it does not, take the next steps"
+        )
+    elif any(count > 1 for count in replicas.values()):
+        yield (
+            "a replica that has copied a bad block keeps its former data, which may be outdated: "
+            "look for the directory `kept` in the data directories"
+        )
     if scrubs and not (bad and all(block.only_in_snapshots or block.inherited for block in bad)):
         yield "restore the volumes with the bad blocks below, or overwrite or trim those blocks"
     # Clones are listed after their parents, and must be dealt with before them.

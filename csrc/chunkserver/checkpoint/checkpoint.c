@@ -93,6 +93,7 @@ void cg_checkpoint_destroy(struct cg_store *store) {
         free(checkpoint->flush[i].data);
         free(checkpoint->flush[i].home.data);
     }
+    cg_saved_changes_drop(&checkpoint->changes);
     free(checkpoint->data);
     free(checkpoint->folders);
     free(checkpoint->copied);
@@ -126,6 +127,7 @@ static void drop_captures(struct cg_store *store) {
 static void end(struct cg_store *store) {
     struct cg_checkpoint *checkpoint = store->checkpoint;
     drop_captures(store);
+    cg_saved_changes_drop(&checkpoint->changes);
     cg_chunks_return_dirty(store, &checkpoint->chunks);
     free(checkpoint->data);
     free(checkpoint->folders);
@@ -210,6 +212,7 @@ static void begin(struct cg_store *store, bool hurried) {
             return;
         }
     }
+    cg_saved_changes_capture(store);
     advance(store);
 }
 
@@ -275,7 +278,7 @@ static int collect_folders(struct cg_store *store) {
 static void save_call(struct cg_file_op *op) {
     struct cg_checkpoint *checkpoint = CG_CONTAINER_OF(op, struct cg_checkpoint, op);
     struct cg_store *store = checkpoint->store;
-    op->result = 0;
+    op->result = cg_saved_changes_write(store->disk, &checkpoint->changes);
     for (uint32_t i = 0; i < checkpoint->folder_count && op->result == 0; i++) {
         op->result = store->disk->ops->sync_directory(store->disk, checkpoint->folders[i]);
     }

@@ -54,6 +54,11 @@ bool cg_store_unsaved(const struct cg_store *store);
 // they would fill the log and wait for its end.
 uint64_t cg_checkpoint_delay_ns(const struct cg_store *store, uint64_t lsn);
 
+// ---- saved_changes.c
+
+// At a start, before any entry is delivered: gives the copysets their records of changes.
+void cg_saved_changes_restore(struct cg_store *store);
+
 // ---- file.c
 
 // At a start: gives the copysets what the last checkpoint says of them, and *lsn, from which the

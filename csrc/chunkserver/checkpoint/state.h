@@ -44,6 +44,11 @@ enum cg_checkpoint_stage {
     CG_CHECKPOINT_FOLDERS, // syncing folders, then the checkpoint file: on a pool thread
 };
 
+struct cg_saved_changes {
+    uint8_t *frame;       // what the running checkpoint adds to the file, or NULL
+    uint64_t file_length; // 0: the next frame begins a new file, with the whole records
+};
+
 struct cg_checkpoint {
     struct cg_store *store;
     enum cg_checkpoint_stage stage;
@@ -70,6 +75,7 @@ struct cg_checkpoint {
     struct cg_file_op op;
     uint8_t *data;
     size_t length;
+    struct cg_saved_changes changes;
     char (*folders)[CG_FOLDER_PATH_MAX]; // to be synced
     uint32_t folder_count;
     char (*copied)[CG_FOLDER_PATH_MAX]; // whose copied state is in this checkpoint
@@ -108,6 +114,14 @@ bool cg_flush_has_room(const struct cg_checkpoint *checkpoint);
 bool cg_flush_start(struct cg_flush *flush, struct cg_chunk *chunk);
 // It pauses no longer.
 void cg_flush_go_on(struct cg_flush *flush);
+
+// ---- saved_changes.c
+// Encodes what the records of changes have gained, up to the entries that were just captured.
+void cg_saved_changes_capture(struct cg_store *store);
+// Makes that durable if it can. 0, or the error of a sync. Blocking; on a pool thread.
+int cg_saved_changes_write(struct cg_disk *disk, struct cg_saved_changes *saved);
+// Frees what was captured and not written.
+void cg_saved_changes_drop(struct cg_saved_changes *saved);
 
 // ---- file.c
 // Encodes what was captured into checkpoint->data. 0 or -ENOMEM.

@@ -12,10 +12,6 @@
 #define MALLOC_OVERHEAD 16U
 #define PRUNES_SEARCHED 64U // the newest ones: only a few volumes are pruned at a time
 
-static uint64_t index_of(const struct cg_changes *changes, const struct run *run) {
-    return changes->last - (uint32_t)((uint32_t)changes->last - run->index);
-}
-
 static size_t size_of(uint32_t capacity) {
     return sizeof(struct cg_chunk_changes) + capacity * sizeof(struct run);
 }
@@ -145,7 +141,45 @@ static void restart_after(struct cg_changes *changes, uint64_t index) {
     changes->last = index;
 }
 
+static void rewind_chunk(const struct cg_changes *changes, struct cg_chunk_changes *chunk,
+                         uint64_t index) {
+    for (uint32_t i = chunk->count; i > 0 && index_of(changes, &chunk->run[i - 1]) > index; i--) {
+        chunk->run[i - 1].index = (uint32_t)index;
+    }
+    chunk->pruned = chunk->pruned < index ? chunk->pruned : index;
+}
+
+void cg_changes_rewind(struct cg_changes *changes, struct cg_term_end entry) {
+    assert(entry.index <= changes->last);
+    while (changes->term_count > 0 && changes->terms[changes->term_count - 1].term > entry.term) {
+        changes->term_count--;
+    }
+    cg_changes_note_term(changes, entry);
+    if (entry.index <= changes->floor) {
+        restart_after(changes, entry.index);
+    }
+    for (uint32_t i = 0; i < changes->bucket_count; i++) {
+        for (struct cg_chunk_changes *chunk = changes->bucket[i]; chunk != NULL;
+             chunk = chunk->next) {
+            rewind_chunk(changes, chunk, entry.index);
+        }
+    }
+    for (struct cg_changes_prune *prune = changes->prunes; prune != NULL; prune = prune->next) {
+        prune->index = prune->index < entry.index ? prune->index : entry.index;
+    }
+    changes->last = entry.index;
+}
+
 // ---- Recording
+
+void cg_changes_note_term(struct cg_changes *changes, struct cg_term_end entry) {
+    if (changes->term_count > 0 && changes->terms[changes->term_count - 1].term == entry.term) {
+        changes->term_count--;
+    } else if (changes->term_count == CG_CHANGES_TERMS) {
+        memmove(changes->terms, changes->terms + 1, --changes->term_count * sizeof(entry));
+    }
+    changes->terms[changes->term_count++] = entry;
+}
 
 void cg_changes_advance(struct cg_changes *changes, uint64_t index) {
     assert(index > 0);
@@ -290,10 +324,6 @@ static const struct cg_chunk_changes *look_up(const struct cg_changes *changes, 
     return changes->bucket_count > 0 ? *find(changes, id) : NULL;
 }
 
-static bool is_pruned(const struct cg_chunk_changes *chunk, uint64_t since) {
-    return chunk != NULL && chunk->prune != NULL && chunk->pruned > since;
-}
-
 bool cg_changes_of_chunk(const struct cg_changes *changes, uint64_t chunk_id, uint64_t since,
                          uint32_t first, uint32_t count, uint32_t *kept) {
     for (uint32_t i = 0; i < count; i++) {
@@ -315,6 +345,14 @@ const struct cg_changes_prune *cg_changes_prune_of(const struct cg_changes *chan
                                                    uint64_t chunk_id, uint64_t since) {
     const struct cg_chunk_changes *chunk = look_up(changes, chunk_id);
     return is_pruned(chunk, since) ? chunk->prune : NULL;
+}
+
+struct cg_term_end cg_changes_term_end(const struct cg_changes *changes, uint64_t term) {
+    uint32_t count = changes->term_count;
+    while (count > 0 && changes->terms[count - 1].term > term) {
+        count--;
+    }
+    return count > 0 ? changes->terms[count - 1] : (struct cg_term_end){0};
 }
 
 uint32_t cg_changes_chunks(const struct cg_changes *changes, uint64_t since, uint64_t *out) {

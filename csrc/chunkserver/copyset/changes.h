@@ -4,7 +4,7 @@
 // the entries. A replica that is behind copies only those blocks (decision 93).
 //
 // Every replica keeps one in memory, because any of them may lead when another returns. It is
-// complete for the entries after `floor`, and survives a clean stop. Pure bookkeeping.
+// complete for the entries after `floor`, and checkpoints save it. Pure bookkeeping.
 #ifndef CG_CHUNKSERVER_COPYSET_CHANGES_H
 #define CG_CHUNKSERVER_COPYSET_CHANGES_H
 
@@ -14,7 +14,8 @@
 
 #include "base/blockmap.h"
 
-#define CG_UNCHANGED UINT32_MAX // see cg_changes_of_chunk
+#define CG_UNCHANGED     UINT32_MAX // see cg_changes_of_chunk
+#define CG_CHANGES_TERMS 32U
 
 struct cg_chunk_changes;
 
@@ -26,6 +27,11 @@ struct cg_changes_prune {
     uint32_t count;
     uint64_t sn;
     uint8_t snapshots[]; // as in the entry
+};
+
+// A committed entry, and the last one of its term as far as the record knows.
+struct cg_term_end {
+    uint64_t index, term;
 };
 
 // Zeros are an empty record.
@@ -40,10 +46,14 @@ struct cg_changes {
     struct cg_chunk_changes **bucket;
     uint32_t bucket_count; // 0 or a power of two
     uint32_t chunk_count;
+    uint32_t term_count;
+    struct cg_term_end terms[CG_CHANGES_TERMS]; // the latest ones, ascending; also below the floor
 };
 
 // Call it for every entry, in log order. After a gap the record begins again.
 void cg_changes_advance(struct cg_changes *changes, uint64_t index);
+// This entry is committed. Call it in log order.
+void cg_changes_note_term(struct cg_changes *changes, struct cg_term_end entry);
 // The entry `last` changes these blocks, but none of their versions with a number up to `kept`;
 // 0: it may change all. Without memory the record begins again after the entry.
 void cg_changes_note(struct cg_changes *changes, uint64_t chunk_id, uint32_t first, uint32_t count,
@@ -53,6 +63,9 @@ void cg_changes_note_prune(struct cg_changes *changes, uint64_t chunk_id, uint64
                            const uint8_t *snapshots, uint32_t count);
 // Raises the floor to `index`, at most to `last`, and frees what is below.
 void cg_changes_forget(struct cg_changes *changes, uint64_t index);
+// Makes this entry, which is not after `last`, the last one. Later changes count as its own,
+// because the earlier ones that they cover may be dropped already.
+void cg_changes_rewind(struct cg_changes *changes, struct cg_term_end entry);
 
 // A state copy as of `index`, the last entry, begins. Queries leave out later entries, because the
 // replica gets those from the log or from its next copy.
@@ -68,13 +81,17 @@ const struct cg_changes_prune *cg_changes_prune_of(const struct cg_changes *chan
 // The chunks that have changed blocks or a prune, in any order. `since` is not below the floor, and
 // `out` has room for `chunk_count` ids. Returns how many there are.
 uint32_t cg_changes_chunks(const struct cg_changes *changes, uint64_t since, uint64_t *out);
+// The end of the highest known term up to `term`. Zeros: there is none.
+struct cg_term_end cg_changes_term_end(const struct cg_changes *changes, uint64_t term);
 
 // ---- changes_format.c
 
-size_t cg_changes_size_max(const struct cg_changes *changes);
-// Returns the length.
-size_t cg_changes_encode(struct cg_changes *changes, uint8_t *out);
-// Into a record of zeros. 0, -ENOMEM or -EBADMSG: then no change is known.
+// The part of the record after the index `since`, which is at most `last`. Encoding returns the
+// same length.
+size_t cg_changes_size(const struct cg_changes *changes, uint64_t since);
+size_t cg_changes_encode(struct cg_changes *changes, uint64_t since, uint8_t *out);
+// Appends a part that begins at `last`; any other part replaces the record. 0, -ENOMEM or -EBADMSG:
+// then no change is known.
 int cg_changes_decode(struct cg_changes *changes, const uint8_t *in, size_t length);
 
 #endif

@@ -23,6 +23,14 @@ struct cg_chunk_changes {
     struct run run[]; // in log order
 };
 
+static inline uint64_t index_of(const struct cg_changes *changes, const struct run *run) {
+    return changes->last - (uint32_t)((uint32_t)changes->last - run->index);
+}
+
+static inline bool is_pruned(const struct cg_chunk_changes *chunk, uint64_t since) {
+    return chunk != NULL && chunk->prune != NULL && chunk->pruned > since;
+}
+
 // The chunk, with room for `runs` more. NULL: out of memory.
 struct cg_chunk_changes *cg_changes_make_room(struct cg_changes *changes, uint64_t id,
                                               uint32_t runs);

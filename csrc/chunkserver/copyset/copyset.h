@@ -105,6 +105,7 @@ struct cg_copyset {
     struct cg_copyset_mark saved; // what is applied, or in the last checkpoint
     struct cg_copyset_mark ahead; // newer; takes its place when all of it is applied
     uint64_t delivered_bytes;     // payloads, since the start
+    uint64_t changes_saved;       // the file "changes" has the record up to this index
     bool behind;                  // that happened
     // The running checkpoint's.
     uint8_t *captured;

@@ -262,6 +262,12 @@ uint64_t cg_copyset_log_saved(struct cg_copyset_log *log, const struct cg_copyse
 // already has that entry.
 bool cg_copyset_log_wants_snapshot(const struct cg_copyset_log *log, uint64_t index, uint64_t term);
 
+// Receiver: the term of the log's last entry.
+uint64_t cg_copyset_log_last_term(const struct cg_copyset_log *log);
+
+// Receiver: as cg_raft_committed_elsewhere. Returns true if more entries are to be delivered now.
+bool cg_copyset_log_committed_elsewhere(struct cg_copyset_log *log, uint64_t index, uint64_t term);
+
 // Receiver: suspends appends from the leader, and delivery, until the installation succeeds or is
 // aborted. May be called before cg_copyset_log_start.
 void cg_copyset_log_install_begin(struct cg_copyset_log *log);

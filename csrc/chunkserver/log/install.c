@@ -14,6 +14,22 @@ bool cg_copyset_log_wants_snapshot(const struct cg_copyset_log *log, uint64_t in
            cg_raft_snapshot_wanted(log->raft, index) && cg_raft_term_at(log->raft, index) != term;
 }
 
+uint64_t cg_copyset_log_last_term(const struct cg_copyset_log *log) {
+    return cg_raft_term_at(log->raft, log->status.last_index);
+}
+
+bool cg_copyset_log_committed_elsewhere(struct cg_copyset_log *log, uint64_t index, uint64_t term) {
+    if (!log->started || log_silent(log)) {
+        return false;
+    }
+    log_flush(log);
+    uint64_t before = log->status.commit_index;
+    cg_raft_committed_elsewhere(log->raft, index, term);
+    log_step(log, NULL);
+    log_defer(log);
+    return log->status.commit_index > before;
+}
+
 void cg_copyset_log_install_begin(struct cg_copyset_log *log) {
     assert(!log->install.under_way);
     log->install.under_way = true;

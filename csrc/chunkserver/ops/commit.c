@@ -103,10 +103,11 @@ static cg_status decide(struct cg_op *op) {
     return CG_STATUS(SUCCESS);
 }
 
-static void enlist(struct cg_op *op) {
+static void enlist(struct cg_op *op, uint64_t term) {
     struct cg_copyset *copyset = op->request.copyset;
     copyset->delivered_index = op->index;
     cg_changes_advance(&copyset->changes, op->index);
+    cg_changes_note_term(&copyset->changes, (struct cg_term_end){op->index, term});
     copyset->delivered_bytes += op->payload_length;
     copyset->store->delivered++;
     cg_list_push_back(&copyset->unapplied, &op->unapplied);
@@ -115,7 +116,7 @@ static void enlist(struct cg_op *op) {
 
 // ---- Proposed here: the range is locked
 
-static void own(struct cg_op *op) {
+static void own(struct cg_op *op, uint64_t term) {
     struct cg_store *store = op->store;
     assert(op->stage == CG_OP_LOGGING && (op->locked || op->chunk == NULL));
     store->ops->logging_bytes -= op->logged;
@@ -124,7 +125,7 @@ static void own(struct cg_op *op) {
         cg_op_end(op, CG_STATUS(DISK_FAIL), 0);
         return;
     }
-    enlist(op);
+    enlist(op, term);
     cg_status status = decide(op);
     op->stage = CG_OP_APPLYING;
     if (op->effect) {
@@ -193,7 +194,7 @@ static bool take(struct cg_copyset *copyset, struct cg_log_entry *entry,
     op->work = cg_op_work(op);
     op->work_count = &copyset->unwritten_bytes;
     copyset->unwritten_bytes += op->work;
-    enlist(op);
+    enlist(op, entry->term);
     (void)decide(op);
     if (!op->effect) {
         cg_op_applied(op);
@@ -219,7 +220,7 @@ static bool take_own(struct cg_copyset *copyset, const struct cg_log_entry *entr
     op->request = (struct cg_mutation){.copyset = copyset};
     op->index = entry->index;
     op->answered = true;
-    enlist(op);
+    enlist(op, entry->term);
     cg_op_applied(op);
     if (entry->type == CG_ENTRY_CONFIG && store->options.events.role_changed != NULL) {
         store->options.events.role_changed(store->options.events.context, copyset);
@@ -311,7 +312,7 @@ bool cg_commit(void *context, struct cg_log_entry *entry, struct cg_log_proposal
         if (store->disk_error == 0 && !can_remember(copyset, &op->change)) {
             return block(copyset);
         }
-        own(op);
+        own(op, entry->term);
     } else if (copyset->paused) {
         return false; // until cg_copyset_resume
     } else if (store->disk_error == 0 && !take_foreign(copyset, entry)) {

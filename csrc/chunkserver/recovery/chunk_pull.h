@@ -59,7 +59,8 @@ struct cg_chunk_pull {
     // file.
     struct cg_old_file *old;
     uint8_t changed[CG_BLOCKMAP_BYTES]; // the blocks to update
-    uint64_t since;                     // that file has every entry up to this index
+    uint64_t since; // the file here has every entry up to this index; 0: not known
+    const struct cg_chunk_entry *known; // what the chunk table says of that file, or NULL
     struct {
         uint64_t sn; // 0: none
         uint32_t count;
@@ -112,6 +113,14 @@ bool cg_pull_has_room(const struct cg_chunk_pull *pull, uint32_t blocks);
 void cg_pull_piece_start(struct cg_pull_piece *piece, uint32_t first, uint32_t end);
 // The pull is stopping: a busy piece ends soon, perhaps inside.
 void cg_pull_piece_cancel(struct cg_pull_piece *piece);
+
+// ---- pull_rescue.c, for a new file
+
+// The piece's one block is damaged at the source, and the file that is to be replaced may have it.
+// Returns 1 if the piece's buffer now has the right data. Returns 0 if there is none here, or if it
+// is not proven to be current and was saved for the administrator. Otherwise -errno, and the file
+// must stay. Blocking; on a pool thread.
+int cg_pull_rescue(const struct cg_pull_piece *piece);
 
 // ---- pull_prune.c, for updates
 

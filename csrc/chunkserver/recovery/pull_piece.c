@@ -245,29 +245,44 @@ static void wait_and_ask(struct cg_pull_piece *piece, uint64_t wait_ns) {
     }
 }
 
-// The source's copy of one block is bad. It repairs it if anybody has it: some time is given to
-// that, unless it has just started: what power loss tore is written again by the log, here as
-// there. Then the block is bad here, too: with the checksum that it should have, so that nobody
-// takes it for good.
-static void take_damaged(struct cg_pull_piece *piece) {
+static void rescue_call(struct cg_file_op *op) {
+    op->result = cg_pull_rescue(CG_CONTAINER_OF(op, struct cg_pull_piece, op));
+}
+
+// A block that is not rescued is bad here too. It keeps its checksum, so that no read accepts it.
+static void rescued(struct cg_file_op *op) {
+    struct cg_pull_piece *piece = CG_CONTAINER_OF(op, struct cg_pull_piece, op);
     struct cg_chunk_pull *pull = piece->pull;
+    if (op->result < 0) {
+        cg_pull_fail_disk(pull, (int)op->result, "keeping a replaced block");
+        piece_over(piece);
+        return;
+    }
+    if (op->result == 0) {
+        uint8_t *block = piece->buffer->data;
+        memset(block, 0, CG_BLOCK_SIZE);
+        block[0] = piece->got.crc[0] == CG_ZERO_BLOCK_CRC;
+        piece->accept_damaged = true;
+        if (piece->snapshot == 0) {
+            cg_blockmap_set(pull->bad, piece->first, 1);
+            pull->damaged++;
+        }
+    }
+    write_piece(piece);
+}
+
+// The source's copy of one block is bad. The source gets some time to repair it, unless it has just
+// started: the log rewrites what a power loss tore, here as there.
+static void take_damaged(struct cg_pull_piece *piece) {
     if (!piece->call.reply.torn && ++piece->damaged <= CG_PULL_DAMAGED_MAX) {
         cg_buffer_unref(piece->buffer);
         piece->buffer = NULL;
         wait_and_ask(piece, CG_SNAPSHOT_RETRY_NS);
         return;
     }
-    uint8_t *block = piece->buffer->data;
-    memset(block, 0, CG_BLOCK_SIZE);
-    if (piece->got.crc[0] == CG_ZERO_BLOCK_CRC) {
-        block[0] = 1;
-    }
-    piece->accept_damaged = true;
-    if (piece->snapshot == 0) {
-        cg_blockmap_set(pull->bad, piece->first, 1);
-        pull->damaged++;
-    }
-    write_piece(piece);
+    struct cg_disk *disk = piece->pull->recovery->store->disk;
+    piece->op = (struct cg_file_op){.opcode = CG_FILE_CALL, .call = rescue_call, .done = rescued};
+    disk->ops->submit(disk, &piece->op);
 }
 
 static void versions_came(struct cg_pull_piece *piece, int status) {
@@ -425,7 +440,7 @@ static void ask(struct cg_pull_piece *piece) {
         .versions = piece->versions,
         .has_with_versions = with_versions,
         .with_versions = with_versions,
-        .has_since = with_versions,
+        .has_since = pull->since != 0,
         .since = pull->since,
         .has_wanted = piece->snapshot != 0,
         .wanted = piece->wanted >> skipped,

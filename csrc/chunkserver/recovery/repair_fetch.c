@@ -215,9 +215,13 @@ static void pulled(struct cg_chunk_pull *pull, int status) {
     }
 }
 
-// Of one member alone it would prove nothing: it may have lost the chunk itself.
-static bool absent_at_majority(struct cg_repair *repair) {
-    return 2 * ++repair->absent > repair->members.count + 1;
+// Of one member alone it would prove nothing: it may have lost the chunk itself. But a replica that
+// needs its leader's state would delete the chunk anyway, and cannot copy while entries wait for
+// it.
+static bool is_deleted(struct cg_repair *repair) {
+    bool leads = repair->members.member[repair->member_at].id == cg_copyset_leader(repair->copyset);
+    return 2 * ++repair->absent > repair->members.count + 1 ||
+           (leads && cg_snapshot_receive_of(repair->recovery, repair->copyset) != NULL);
 }
 
 static void info_came(struct cg_replica_call *call) {
@@ -225,7 +229,7 @@ static void info_came(struct cg_replica_call *call) {
     if (cg_repair_late(repair)) {
         repair->fetched(repair, -EAGAIN);
     } else if (call->status == 0 && call->reply.status == CG_REPLY(NO_CHUNK) &&
-               absent_at_majority(repair)) {
+               is_deleted(repair)) {
         repair->gone = true;
         replace(repair);
     } else if (call->status == 0 && call->reply.status == CG_REPLY(OK) &&

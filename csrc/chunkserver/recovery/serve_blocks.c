@@ -165,6 +165,22 @@ static uint32_t answer_crc(const struct cg_blocks_head *head, const uint8_t *enc
     return crc;
 }
 
+// See `unchanged` in recovery.proto. 0: the record of changes does not prove it.
+static uint64_t unchanged_version(const struct blocks *blocks, const struct cg_chunk *chunk) {
+    uint64_t shown = blocks->snapshot != 0 ? blocks->snapshot : CG_SHOWS_PRESENT;
+    uint8_t region = cg_versions_find(&chunk->versions, blocks->first, shown).region;
+    uint64_t first, end;
+    uint32_t kept;
+    if (blocks->since == 0 ||
+        !cg_versions_shown(&chunk->versions, blocks->first, region, &first, &end) ||
+        !cg_changes_of_chunk(&chunk->copyset->changes, chunk->id, blocks->since, blocks->first, 1,
+                             &kept)) {
+        return 0;
+    }
+    first = first != 0 ? first : 1;
+    return kept == CG_UNCHANGED || first <= kept || CG_DEFECT(RESCUED_BY_CHECKSUM) ? first : 0;
+}
+
 // `data` NULL: the block, one alone, is damaged.
 static void answer_blocks(struct cg_server_request *request, struct cg_chunk *chunk,
                           const uint8_t *data, struct cg_buffer *buffer) {
@@ -220,6 +236,8 @@ static void answer_blocks(struct cg_server_request *request, struct cg_chunk *ch
                             blocks->count, reply.kept)) {
         reply.kept_count = (pb_size_t)blocks->count;
     }
+    reply.unchanged = data == NULL ? unchanged_version(blocks, chunk) : 0;
+    reply.has_unchanged = reply.unchanged != 0;
     uint64_t bytes = (uint64_t)__builtin_popcountll(head.mask) * CG_BLOCK_SIZE;
     cg_recovery_of(request)->stats.sent_bytes += bytes;
     struct cg_snapshot_send *send =

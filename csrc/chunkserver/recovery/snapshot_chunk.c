@@ -251,12 +251,12 @@ static uint64_t base_of(const struct cg_chunk_job *job) {
 static void decide(struct cg_chunk_job *job) {
     struct cg_snapshot_receive *receive = job->receive;
     uint64_t base = base_of(job);
+    job->pull.since = base;
     if (cg_chunk_is_same(&job->pull.info, job->file.header.applied_index, base)) {
         end_here(job, job->file.header.sequence, job->file.patched);
     } else if (base < receive->changes_from) {
         copy(job, NULL);
     } else {
-        job->pull.since = base;
         job->call.request = (copygate_CopyRequest){.has_chunk_id = true,
                                                    .chunk_id = job->pull.info.id,
                                                    .has_since = true,
@@ -298,6 +298,8 @@ static void opened(struct cg_file_op *op) {
     if (stopped(job)) {
         return;
     }
+    job->pull.since = 0;
+    job->pull.known = &job->known;
     if (op->result != 0 || header->group != job->receive->copyset->group ||
         header->chunk_id != job->pull.info.id || header->chunk_size != store->format.chunk_size) {
         copy(job, NULL); // which also shows what is wrong with the disk, if anything is

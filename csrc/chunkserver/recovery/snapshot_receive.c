@@ -304,6 +304,11 @@ static void begun(struct cg_replica_call *call) {
     if (stopped(receive)) {
         return;
     }
+    if (!incomplete && cg_own_log_replay(receive, &call->reply)) {
+        receive->again = true;
+        end(receive, false);
+        return;
+    }
     if (!incomplete) {
         cg_copyset_log_install_begin(log);
         receive->begun = true;
@@ -317,6 +322,8 @@ static void ask_leader(struct cg_snapshot_receive *receive) {
     receive->stage = CG_SNAPSHOT_ASKING;
     receive->call.request =
         (copygate_CopyRequest){.has_state_version = true, .state_version = CG_BOOKKEEPING_VERSION};
+    receive->call.request.has_index_term = true;
+    receive->call.request.index_term = cg_copyset_log_last_term(cg_copyset_raft(receive->copyset));
     // After an interrupted copy the chunk table may not describe the files, so all are compared.
     receive->call.request.since = cg_copyset_applied(receive->copyset);
     receive->call.request.has_since =
@@ -362,6 +369,7 @@ static void start(struct cg_snapshot_receive *receive) {
     receive->working = true;
     receive->done = false;
     receive->again = false;
+    receive->replays_until_ns = 0;
     receive->recovery->working++;
     receive->began_ns = cg_reactor_now(store_of(receive)->reactor);
     receive->bytes = 0;
@@ -401,7 +409,8 @@ static void start_due(struct cg_recovery *recovery) {
     CG_LIST_FOREACH_SAFE (node, next, &recovery->receives) {
         struct cg_snapshot_receive *receive =
             CG_CONTAINER_OF(node, struct cg_snapshot_receive, node);
-        if (receive->stage != CG_SNAPSHOT_IDLE || receive->call.active || now < receive->due_ns) {
+        if (receive->stage != CG_SNAPSHOT_IDLE || receive->call.active || now < receive->due_ns ||
+            cg_own_log_replaying(receive, now)) {
             continue;
         }
         // The next round of a copy must not wait for hours behind another copyset's first one.

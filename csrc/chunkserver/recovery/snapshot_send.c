@@ -201,6 +201,10 @@ static void answer_begun(struct cg_snapshot_send *send) {
         .has_changes_only = send->changes_only,
         .changes_only = send->changes_only,
     };
+    struct cg_term_end committed = cg_changes_term_end(&send->copyset->changes, send->last_term);
+    reply.has_committed_index = reply.has_committed_term = committed.index != 0;
+    reply.committed_index = committed.index;
+    reply.committed_term = committed.term;
     for (uint32_t i = 0; i < log->config.count; i++) {
         reply.members[i] =
             (copygate_CopyMember){log->config.member[i].id, log->config.member[i].learner};
@@ -293,6 +297,7 @@ void cg_snapshot_send_begin(struct cg_recovery *recovery, struct cg_copyset *cop
     send->recovery = recovery;
     send->copyset = copyset;
     send->member = member;
+    send->last_term = asked->index_term;
     send->incarnation = incarnation_of(recovery, member);
     send->number = recovery->next_number++;
     send->began_ns = cg_reactor_now(recovery->store->reactor);

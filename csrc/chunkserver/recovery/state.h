@@ -87,9 +87,10 @@ struct cg_snapshot_receive {
     enum cg_urgency urgency;
     uint64_t due_ns;
     uint64_t began_ns;
-    uint64_t took_ns; // the last completed copy
-    uint64_t bytes;   // of blocks that this try has received
-    bool told;        // why it fails
+    uint64_t replays_until_ns; // until then the next try waits for the replica's own log
+    uint64_t took_ns;          // the last completed copy
+    uint64_t bytes;            // of blocks that this try has received
+    bool told;                 // why it fails
     uint64_t source;
     uint64_t copying;      // the leader's number for it
     uint64_t changes_from; // the leader knows the changes after this index; UINT64_MAX: none
@@ -129,6 +130,12 @@ void cg_snapshot_receive_forget(struct cg_snapshot_receive *receive);
 struct cg_snapshot_receive *cg_snapshot_receive_of(const struct cg_recovery *recovery,
                                                    const struct cg_copyset *copyset);
 void cg_snapshot_receive_free(struct cg_snapshot_receive *receive);
+
+// ---- own_log.c
+// Commits the replica's entries that the answer to CopyBegin proves committed. True if there are
+// any: the copy has to wait for them.
+bool cg_own_log_replay(struct cg_snapshot_receive *receive, const copygate_CopyReply *reply);
+bool cg_own_log_replaying(const struct cg_snapshot_receive *receive, uint64_t now_ns);
 
 // ---- snapshot_chunks.c
 // Takes all chunks; then calls receive->walked.
@@ -179,6 +186,7 @@ struct cg_snapshot_send {
     struct cg_copyset *copyset;
     uint64_t member;
     uint32_t incarnation; // the start of its chunkserver that asked
+    uint64_t last_term;   // in its log
     uint64_t number;
     uint64_t heard_ns;
     struct cg_snapshot state;

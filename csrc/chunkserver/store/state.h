@@ -41,10 +41,6 @@ int cg_store_start_logs(struct cg_store *store, char *error, size_t error_size);
 // Drives the reactor. 0 or -errno; a full disk is no failure.
 int cg_store_find_spare(struct cg_store *store);
 
-// ---- saved_changes.c
-// Takes up what cg_store_save_changes has left, and removes it. Before any entry is delivered.
-void cg_saved_changes_restore(struct cg_store *store);
-
 // ---- store.c
 bool cg_store_logs_idle(const struct cg_store *store);
 

@@ -32,10 +32,6 @@ int cg_store_begin(struct cg_store *store, char *error, size_t error_size);
 // more is delivered.
 void cg_store_stop(struct cg_store *store);
 
-// After the last checkpoint of a stopped store: keeps the records of changes for the next start.
-// Blocking.
-void cg_store_save_changes(struct cg_store *store);
-
 // Frees everything; nothing may be in flight (cg_store_idle). Writes no checkpoint. Blocking, as
 // cg_wal_close.
 void cg_store_close(struct cg_store *store);

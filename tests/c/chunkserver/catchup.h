@@ -89,6 +89,14 @@ static inline void restart(struct replicamodel *model, unsigned at) {
     model_start(model, at);
 }
 
+// As if its record of changes did not reach back far enough.
+static inline void restart_without_record(struct replicamodel *model, unsigned at) {
+    struct cg_disk *disk = simdisk_disk(model->member[at].sim);
+    model_crash(model, at, (enum simdisk_crash)model_pick(model, SIMDISK_CRASH_MODES));
+    (void)disk->ops->unlink(disk, "changes");
+    model_start(model, at);
+}
+
 static inline bool is_copying(struct replicamodel *model) {
     return model_copyset(&model->member[away])->incomplete || is_following(model);
 }

@@ -5,10 +5,13 @@
 
 #include <fcntl.h>
 
+#include "base/bytes.h"
 #include "catchup.h"
 
 #define TRIMMED      (CHUNKS - 1) // chunks that the random load leaves alone
 #define PREALLOCATED (CHUNKS - 2)
+#define SPOILED      (CHUNKS - 1)
+#define BLOCK        37U // of that chunk
 
 static unsigned holder(void) {
     return 1 - away;
@@ -123,6 +126,148 @@ static void a_clones_trims_stay_sparse(uint64_t seed) {
     model_destroy(model);
 }
 
+// ---- Bad sectors
+
+// A bit flips, or the sector cannot be read until it is written.
+static void spoil(struct replicamodel *model, unsigned block, uint64_t snapshot) {
+    struct member *member = &model->member[holder()];
+    require(model, model_look(model, holder(), SPOILED, block) == CG_STATUS(SUCCESS), "it is bad");
+    const struct cg_chunk *chunk = cg_chunk_find(model_copyset(member), SPOILED);
+    uint8_t region = cg_versions_find(&chunk->versions, block, snapshot).region;
+    uint64_t offset = cg_region_offset(CHUNK_SIZE, region, block);
+    char path[CG_CHUNK_PATH_MAX];
+    cg_chunk_path(chunk->copyset, SPOILED, path);
+    int result = model_pick(model, 2) == 0 ? simdisk_lose(member->sim, path, offset, 0)
+                                           : simdisk_flip(member->sim, path, offset + 77, 1);
+    require(model, result == 0, "nothing to spoil");
+}
+
+static int has_stamp(void *stamp, const char *name) {
+    char path[128];
+    uint64_t length;
+    snprintf(path, sizeof(path), "kept/%s", name);
+    const uint8_t *data = simdisk_bytes(shared.member[away].sim, path, &length);
+    return length == CG_BLOCK_SIZE && cg_get_u64(data) == *(const uint64_t *)stamp;
+}
+
+static bool is_kept(struct replicamodel *model, uint64_t stamp) {
+    struct cg_disk *disk = simdisk_disk(model->member[away].sim);
+    return disk->ops->list(disk, "kept", has_stamp, &stamp) > 0;
+}
+
+// The holder's read has it repair the block. Wrong data ends the test.
+static bool becomes_readable(struct replicamodel *model, bool in_snapshot) {
+    for (unsigned tries = 0; tries < 20; tries++) {
+        if ((in_snapshot ? model_look_back(model, holder(), 0, SPOILED, BLOCK)
+                         : model_look(model, holder(), SPOILED, BLOCK)) == CG_STATUS(SUCCESS)) {
+            return true;
+        }
+        model_run(model, 5000);
+    }
+    return false;
+}
+
+// What happens during the outage to the block that gets the bad sector.
+enum fate {
+    UNCHANGED,
+    RECENT,      // unchanged, but no checkpoint of the returning member has it
+    IN_SNAPSHOT, // overwritten after a snapshot, whose version is the bad one
+    OVERWRITTEN, // the returning member's version is outdated, mostly with the same checksum
+    UNRECORDED,  // unchanged, but the holder has lost its record of changes
+    FATES,
+};
+
+static void write_during_outage(struct replicamodel *model, enum fate fate) {
+    load(model, 20);
+    model_drain(model);
+    if (model->snapshot_count == 0 && (fate == IN_SNAPSHOT || model_pick(model, 4) == 0)) {
+        model_snapshot(model);
+    }
+    if (fate == IN_SNAPSHOT || fate == OVERWRITTEN) {
+        model_write(model, SPOILED, BLOCK);
+    }
+    model_write(model, SPOILED, BLOCK + 1);
+    recycle_log(model);
+    model_until(model, nothing_dirty, "checkpoints do not end");
+    for (uint64_t crashes = model_pick(model, 3); crashes > 0; crashes--) {
+        load(model, (unsigned)model_pick(model, 20));
+        cg_store_checkpoint(model->member[holder()].store);
+        model_run(model, (unsigned)model_pick(model, 400));
+        restart(model, holder());
+        model_drain(model);
+        model_await_leader(model);
+    }
+    if (fate == UNRECORDED) {
+        restart_without_record(model, holder());
+        model_await_leader(model);
+    }
+}
+
+static void a_copy_keeps_the_last_good_block(uint64_t seed) {
+    struct replicamodel *model = create(seed);
+    enum fate fate = (enum fate)model_pick(model, FATES);
+    model->with_snapshots = false;
+    model->focus = SPOILED;
+    model_found_pair(model);
+    model_overwrite(model, SPOILED, CHUNK_BLOCKS);
+    model_drain(model);
+    if (model_pick(model, 3) == 0) {
+        model_snapshot(model);
+    }
+    model_check_equal(model);
+    model_until(model, nothing_dirty, "checkpoints do not end");
+    if (fate == RECENT) {
+        model_write(model, SPOILED, BLOCK);
+        model_drain(model);
+    }
+    uint64_t stamp = model->expected[SPOILED][BLOCK];
+    lose_one(model);
+    write_during_outage(model, fate);
+    model_check_equal(model);
+    spoil(model, BLOCK, fate == IN_SNAPSHOT ? model->snapshot[0].sn : CG_SHOWS_PRESENT);
+    if (model_pick(model, 2) == 0) { // its new neighbour is lost, so the whole chunk is copied
+        spoil(model, BLOCK + 1, CG_SHOWS_PRESENT);
+    }
+    bring_back(model);
+    model_until(model, nothing_dirty, "checkpoints do not end");
+    restart(model, away);
+    model_until(model, is_following, "it does not follow");
+    bool has_proof = fate != OVERWRITTEN && fate != UNRECORDED;
+    require(model,
+            becomes_readable(model, fate == IN_SNAPSHOT) || (!has_proof && is_kept(model, stamp)),
+            "the last good version of a block is lost");
+    model_destroy(model);
+}
+
+// The returning member's log has a write to a chunk that it cannot load, and that the holder has
+// deleted since.
+static void a_damaged_chunk_does_not_stall_the_own_log(uint64_t seed) {
+    struct replicamodel *model = create(seed);
+    model->with_snapshots = false;
+    model_found_pair(model);
+    model_write(model, SPOILED, BLOCK);
+    model_drain(model);
+    model_check_equal(model);
+    model_until(model, nothing_dirty, "checkpoints do not end");
+    model_write(model, SPOILED, BLOCK);
+    model_drain(model);
+    lose_one(model);
+    char path[CG_CHUNK_PATH_MAX];
+    cg_chunk_path(model_copyset(&model->member[holder()]), SPOILED, path);
+    for (unsigned slot = 0; slot < 2; slot++) {
+        (void)simdisk_flip(model->member[away].sim, path, slot * CG_CHUNK_SLOT_STRIDE + 40, 0);
+    }
+    model_delete(model, SPOILED);
+    recycle_log(model);
+    bring_back(model);
+    model_check_equal(model);
+    model_destroy(model);
+}
+
 void pair_run_seed(uint64_t seed) {
+    if (seed % 10 == 1) {
+        a_damaged_chunk_does_not_stall_the_own_log(seed);
+    }
+    a_copy_keeps_the_last_good_block(seed);
     a_clones_trims_stay_sparse(seed);
 }

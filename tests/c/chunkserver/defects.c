@@ -54,6 +54,10 @@ static const char *const descriptions[CG_DEFECTS_END] = {
     [CG_DEFECT_NEW_NUMBERS_IGNORED] = "a copy mixes versions from before and after a renumbering",
     [CG_DEFECT_SPARSE_COPIED_AS_DATA] = "a copy stores a clone's trimmed blocks as data",
     [CG_DEFECT_ZEROS_BY_CHECKSUM] = "a copy makes a hole of each block with the checksum of zeros",
+    [CG_DEFECT_RECORD_NOT_SAVED] = "a crash loses the proof that a block is unchanged",
+    [CG_DEFECT_RESCUED_BY_CHECKSUM] = "a copy takes an outdated block for the current one",
+    [CG_DEFECT_OLD_BLOCK_NOT_KEPT] = "a copy destroys a block that it cannot prove current",
+    [CG_DEFECT_OWN_LOG_DISCARDED] = "a copy discards the only good block with the replica's log",
 };
 
 static bool passes(void (*run_seed)(uint64_t seed), uint64_t seed, enum cg_store_defect defect) {

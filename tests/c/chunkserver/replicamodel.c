@@ -354,11 +354,11 @@ void cg_server_reply(struct cg_server_request *request, const pb_msgdesc_t *fiel
     if (model->garbled_members > 0 && garbled.members_count > 1) {
         model->garbled_members--;
         garbled.members[1].id = garbled.members[0].id;
-        response = &garbled;
     }
+    garbled.has_committed_index = garbled.has_committed_index && !model->hides_committed;
     struct packet *packet = answer_of(request);
     pb_ostream_t stream = pb_ostream_from_buffer(packet->bytes, sizeof(packet->bytes));
-    if (!pb_encode(&stream, fields, response)) {
+    if (!pb_encode(&stream, fields, &garbled)) {
         abort();
     }
     packet->length = (uint32_t)stream.bytes_written;
@@ -659,9 +659,6 @@ static void close_member(struct replicamodel *model, struct member *member, bool
         require(model, i < LIMIT, "the last checkpoint does not end");
         cg_store_checkpoint(member->store);
         model_turn(model);
-    }
-    if (saves) {
-        cg_store_save_changes(member->store);
     }
     model->copied += model_stats(member).received_bytes / CG_BLOCK_SIZE;
     cg_store_close(member->store);

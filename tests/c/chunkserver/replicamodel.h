@@ -97,6 +97,7 @@ struct replicamodel {
     unsigned calls[CG_RECOVERY_METHODS]; // of each method, delivered
     bool lose_calls;                     // one in eight
     unsigned garbled_members;            // answers in which a leader names a member twice
+    bool hides_committed; // leaders do not tell a member what its log has committed, as in 0.7.0
     bool spoiled;   // metadata or log: what a check meets of it may take a while to be repaired
     unsigned focus; // operations are about the first so many chunks; 0: about all
 };

@@ -55,24 +55,26 @@ static void only_changed_blocks_are_copied_from_any_leader(uint64_t seed) {
 static void whole_chunks_are_copied_if_the_record_is_lost(uint64_t seed) {
     struct replicamodel *model = create(seed);
     (void)miss_a_few_blocks(model);
-    restart(model, (away + 1) % 3);
-    restart(model, (away + 2) % 3);
+    restart_without_record(model, (away + 1) % 3);
+    restart_without_record(model, (away + 2) % 3);
     require(model, blocks_to_catch_up(model) >= CHUNKS * CHUNK_BLOCKS, "too little was copied");
     model_destroy(model);
 }
 
-static void the_record_survives_a_clean_stop(uint64_t seed) {
+static void the_record_survives_stops_and_crashes(uint64_t seed) {
     struct replicamodel *model = create(seed);
     uint64_t changed = miss_a_few_blocks(model);
     for (unsigned i = 0; i < 4; i++) {
         model_stop(model, (away + 1 + i % 2) % 3);
         model_start(model, (away + 1 + i % 2) % 3);
     }
-    catch_up_with(model, changed, "after clean stops");
+    restart(model, (away + 1) % 3);
+    restart(model, (away + 2) % 3);
+    catch_up_with(model, changed, "after restarts");
     model_destroy(model);
 }
 
-// The second start finds the file of the first stop, as if its removal had failed.
+// The second start finds the file of the first stop, as if it could not be replaced.
 static void a_record_of_an_earlier_stop_is_not_used(uint64_t seed) {
     struct replicamodel *model = create(seed);
     (void)miss_a_few_blocks(model);
@@ -81,6 +83,7 @@ static void a_record_of_an_earlier_stop_is_not_used(uint64_t seed) {
         struct cg_disk *disk = simdisk_disk(model->member[at].sim);
         model_stop(model, at);
         require(model, disk->ops->link(disk, "changes", "earlier") == 0, "no record was saved");
+        require(model, disk->ops->unlink(disk, "changes") == 0, "it is not taken away");
         model_start(model, at);
         model_write(model, 2, i);
         model_drain(model);
@@ -138,7 +141,7 @@ static void a_leader_keeps_the_changes_since_a_crashed_members_checkpoint(uint64
         model_turn(model);
     }
     recycle_logs(model);
-    catch_up_with(model, 1 + CHUNK_BLOCKS / 8, "after a crash");
+    catch_up_with(model, CHUNK_BLOCKS / 8, "after a crash"); // its own log has the other block
     model_destroy(model);
 }
 
@@ -230,7 +233,7 @@ static void interrupt(struct replicamodel *model) {
     unsigned other = (away + 1 + (unsigned)model_pick(model, 2)) % 3;
     switch (model_pick(model, 5)) {
     case 0:
-        restart(model, other);
+        restart_without_record(model, other);
         break;
     case 1:
         for (unsigned at = 0; at < 3; at++) {
@@ -273,6 +276,7 @@ static void an_interrupted_copy_of_changes_does_not_yield_to_clients(uint64_t se
 static void changed_blocks_are_copied_whatever_fails(uint64_t seed) {
     struct replicamodel *model = create(seed);
     model->lose_calls = model_pick(model, 4) == 0;
+    model->hides_committed = seed % 2 == 1;
     fill_chunks(model);
     if (model_pick(model, 2) == 0) {
         begin_schedule(model, (unsigned)model_pick(model, 3));
@@ -312,7 +316,7 @@ static void run_seed(uint64_t seed) {
     }
     if (seed % 100 == 1) {
         whole_chunks_are_copied_if_the_record_is_lost(seed);
-        the_record_survives_a_clean_stop(seed);
+        the_record_survives_stops_and_crashes(seed);
         a_record_of_an_earlier_stop_is_not_used(seed);
         no_chunk_is_compared_after_a_clean_stop_of_all(seed);
         a_leader_keeps_the_changes_since_a_crashed_members_checkpoint(seed);

@@ -75,8 +75,9 @@ static void compare(const struct cg_changes *changes, const struct entry *entry,
 
 // No shorter part of the bytes is accepted.
 static void save_and_load(struct cg_changes *changes, unsigned *seed) {
-    uint8_t *bytes = malloc(cg_changes_size_max(changes));
-    size_t length = cg_changes_encode(changes, bytes);
+    size_t length = cg_changes_size(changes, 0);
+    uint8_t *bytes = malloc(length);
+    assert_int_equal(cg_changes_encode(changes, 0, bytes), length);
     uint64_t blocks = changes->blocks;
     for (unsigned i = 0; i < 20; i++) {
         struct cg_changes part = {0};
@@ -119,6 +120,60 @@ static void queries_give_exactly_the_changed_blocks(void **state) {
     }
     cg_changes_forget(&changes, UINT64_MAX);
     assert_int_equal(changes.bytes, 0);
+}
+
+static void append_part(struct cg_changes *to, struct cg_changes *from, uint64_t since) {
+    size_t length = cg_changes_size(from, since);
+    uint8_t *bytes = malloc(length);
+    assert_int_equal(cg_changes_encode(from, since, bytes), length);
+    assert_int_equal(cg_changes_decode(to, bytes, length), 0);
+    free(bytes);
+}
+
+static void parts_add_up_to_the_record_unless_one_is_missing(void **state) {
+    (void)state;
+    static struct entry entry[3000];
+    unsigned seed = 2;
+    struct cg_changes changes = {0}, saved = {0};
+    for (uint32_t i = 0; i < 3000; i++) {
+        entry[i] = (struct entry){.id = (uint64_t)rand_r(&seed) % 20};
+        entry[i].first = (uint32_t)rand_r(&seed) % 50;
+        entry[i].count = (uint32_t)rand_r(&seed) % 9;
+        entry[i].sn = 1 + i / 400;
+        note(&changes, entry[i]);
+        cg_changes_note_term(&changes, (struct cg_term_end){changes.last, 2 + i / 70 * 2});
+        if (i % 100 == 99) {
+            append_part(&saved, &changes, saved.last);
+        }
+    }
+    cg_changes_cut(&saved, saved.last);
+    for (uint64_t since = 0; since < 3000; since += 230) {
+        compare(&saved, entry, 0, since);
+    }
+    assert_int_equal(cg_changes_term_end(&saved, 61).index, 30 * 70);
+    assert_int_equal(cg_changes_term_end(&saved, 2).index, 0); // it is too long ago
+    record(&changes, 1, 0, 1);
+    record(&changes, 1, 1, 1);
+    append_part(&saved, &changes, 3001);
+    assert_false(is_known(&saved, 1, 3000));
+    cg_changes_forget(&changes, UINT64_MAX);
+    cg_changes_forget(&saved, UINT64_MAX);
+}
+
+// The first write is dropped, because the later ones cover it.
+static void a_rewound_record_misses_no_change(void **state) {
+    (void)state;
+    struct cg_changes changes = {0};
+    for (uint64_t term = 1; term <= 20; term++) {
+        record(&changes, 1, 5, 1);
+        cg_changes_note_term(&changes, (struct cg_term_end){changes.last, term});
+    }
+    cg_changes_rewind(&changes, (struct cg_term_end){1, 1});
+    cg_changes_cut(&changes, 1);
+    uint32_t kept;
+    assert_true(cg_changes_of_chunk(&changes, 1, 0, 5, 1, &kept) && kept == 0);
+    assert_int_equal(cg_changes_term_end(&changes, 20).index, 1);
+    cg_changes_forget(&changes, UINT64_MAX);
 }
 
 static void nothing_is_known_before_a_gap_or_the_floor(void **state) {
@@ -172,6 +227,8 @@ static void chunks_share_a_prune_and_keep_their_highest(void **state) {
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(queries_give_exactly_the_changed_blocks),
+        cmocka_unit_test(parts_add_up_to_the_record_unless_one_is_missing),
+        cmocka_unit_test(a_rewound_record_misses_no_change),
         cmocka_unit_test(nothing_is_known_before_a_gap_or_the_floor),
         cmocka_unit_test(chunks_share_a_prune_and_keep_their_highest),
         cmocka_unit_test(memory_grows_with_the_blocks_and_not_with_the_writes),

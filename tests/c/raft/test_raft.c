@@ -759,6 +759,24 @@ static void a_restarted_follower_learns_what_is_committed_without_a_new_entry(vo
     trio_destroy(&trio);
 }
 
+static void a_follower_commits_only_entries_of_the_committed_term(void **state) {
+    (void)state;
+    elected(1);
+    assert_int_equal(trio_propose(&trio, 1, 10), 0);
+    trio_run(&trio, 30);
+    trio_node(&trio, 3)->cut = true;
+    trio_restart(&trio, 3, 4);
+    struct cg_raft *behind = trio_node(&trio, 3)->raft;
+    uint64_t term = cg_raft_term_at(behind, 11);
+    cg_raft_committed_elsewhere(behind, 9, term + 1);
+    assert_int_equal(trio_status(&trio, 3).commit_index, 4);
+    cg_raft_committed_elsewhere(behind, 8, term);
+    assert_int_equal(trio_status(&trio, 3).commit_index, 8);
+    cg_raft_committed_elsewhere(behind, 500, term);
+    assert_int_equal(trio_status(&trio, 3).commit_index, 11);
+    trio_destroy(&trio);
+}
+
 // All lost power. The new leader's log goes back less far than what the others know of theirs.
 static void logs_that_are_whole_need_no_snapshot_after_a_restart_of_all(void **state) {
     (void)state;
@@ -937,6 +955,7 @@ int main(void) {
         cmocka_unit_test(who_needs_what_is_gone_gets_a_snapshot),
         cmocka_unit_test(who_has_what_is_gone_needs_no_snapshot),
         cmocka_unit_test(a_restarted_follower_learns_what_is_committed_without_a_new_entry),
+        cmocka_unit_test(a_follower_commits_only_entries_of_the_committed_term),
         cmocka_unit_test(logs_that_are_whole_need_no_snapshot_after_a_restart_of_all),
         cmocka_unit_test(an_idle_group_falls_quiet_and_wakes_for_a_proposal),
         cmocka_unit_test(a_leader_that_loses_its_majority_does_not_fall_quiet),

@@ -98,3 +98,18 @@ def test_giving_up_is_advised_only_if_as_many_zones_are_away_as_there_are_replic
     for zones, advised in (("aab", False), ("abc", True)):
         found = described(*({"online": False, "zone": zone} for zone in zones), counted=gone)
         assert any("--give-up" in step for step in found.next) == advised
+
+
+def test_bad_block_is_given_up_only_after_the_other_replicas_return() -> None:
+    scrub = {field.name: 0 for field in cl.ScrubReport.DESCRIPTOR.fields[:12]}
+    block = {"logical_pool_id": 1, "copyset_id": 1, "chunk_id": 7, "file_id": 1, "offset": 4096}
+    damaged = {"zone": "a", "scrub": scrub | {"bad_blocks": 1, "bad": [block]}}
+
+    def steps(other: dict[str, Any]) -> str:
+        return "\n".join(described(damaged, other | {"zone": "b"}, counted={"degraded": 8}).next)
+
+    waiting = steps({"online": False})
+    assert waiting.index("may repair") < waiting.index("overwrite")
+    assert "may repair" not in steps({}) + steps({"online": False, "copysets": 0})
+    assert "`kept`" in steps(damaged)
+    assert "`kept`" not in steps({})
