@@ -21,8 +21,9 @@ declare -A packages=(
     [test]="libcmocka-dev libnbd-dev libiscsi-dev libiscsi-bin qemu-block-extra iproute2 g++
             groff-base zstd xz-utils bzip2 fdisk"
     [integration]="xfsprogs btrfs-progs nftables etcd-server etcd-client openssl prometheus postgresql
-                   python3-swift systemd git rsync nbd-client ceph-common ceph-base ceph-mon ceph-osd chromium curl
-                   sg3-utils ceph-mgr mmdebstrap librbd-dev keepalived python3-dev python3-venv ntfs-3g"
+                   python3-swift systemd git rsync nbd-client ceph-common ceph-base ceph-mon ceph-osd curl
+                   sg3-utils ceph-mgr mmdebstrap librbd-dev keepalived python3-dev python3-venv ntfs-3g
+                   chromium-headless-shell"
     [fuzz]="clang libclang-rt-dev libcmocka-dev"
     [vm]="qemu-system-x86 qemu-block-extra linux-image-amd64 busybox-static file nbd-client iproute2 kmod
           socat e2fsprogs mmdebstrap ovmf mtools cryptsetup-bin nvme-cli
@@ -33,7 +34,7 @@ declare -A packages=(
     [image]="buildah mmdebstrap"
     [packages]="buildah curl mmdebstrap runc systemd-container"
     [bench]="zstd strace valgrind tgt libiscsi-dev iproute2 moosefs-master moosefs-chunkserver moosefs-client
-             ceph-common ceph-base ceph-mon ceph-osd libtcmalloc-minimal4 tgt-rbd chromium
+             ceph-common ceph-base ceph-mon ceph-osd libtcmalloc-minimal4 tgt-rbd chromium-headless-shell
              keepalived nftables etcd-server etcd-client"
 )
 

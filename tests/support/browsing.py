@@ -13,12 +13,13 @@ from support.waiting import LIMIT_S
 
 @contextlib.contextmanager
 def chromium(host="127.0.0.1"):
-    """Debian's Chromium, which can reach only this address."""
+    """Debian's headless build, which needs far less CPU. It can reach only this address."""
+    program = shutil.which("chromium-headless-shell")
     expect.set_options(timeout=LIMIT_S * 500)
     offline = ["--no-proxy-server", f"--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE {host}"]
     with (
         sync_playwright() as playwright,
-        playwright.chromium.launch(executable_path=shutil.which("chromium"), args=offline) as made,
+        playwright.chromium.launch(executable_path=program, args=offline) as made,
     ):
         yield made
 
@@ -49,7 +50,8 @@ def review(page, name):
         page.emulate_media(color_scheme=scheme)
         page.set_viewport_size({"width": width, "height": 760})
         screenshot(page, f"{scheme}-{name}")
-        found = Axe().run(page, options={"resultTypes": ["violations"], "preload": False})
+        axe = Axe("undefined") if page.evaluate("'axe' in window") else Axe()  # loading is slow
+        found = axe.run(page, options={"resultTypes": ["violations"], "preload": False})
         impacts = {violation["impact"] for violation in found.response["violations"]}
         assert not impacts & {"serious", "critical"}, found.generate_report()
         assert page.evaluate("document.documentElement.scrollWidth") <= width, name

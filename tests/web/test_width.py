@@ -4,6 +4,7 @@
 import pytest
 from support.browsing import log_in, overflowing_tables, screenshot
 from support.fs import Shares
+from support.secured import SecuredStack
 from support.waiting import LIMIT_S, wait_until
 
 pytestmark = pytest.mark.timeout(5 * LIMIT_S)
@@ -11,6 +12,15 @@ pytestmark = pytest.mark.timeout(5 * LIMIT_S)
 VOLUME = "hyperv-cluster-oslo/sqlserver2022_production_transactionlog_01"
 MACHINE, POOL = "storage-rack12-node05.oslo.example.com", "nvme-production-oslo"
 WITHOUT_TABLE = {"/", "/account"}
+
+
+@pytest.fixture(scope="module")
+def secured(tmp_path_factory):
+    """A dead disk shows sooner."""
+    with SecuredStack(
+        tmp_path_factory.mktemp("c"), mds_options=("--unstable-after", "10s")
+    ) as made:
+        yield made
 
 
 @pytest.fixture
