@@ -4,7 +4,7 @@
 from collections.abc import Callable, Iterator
 
 import pytest
-from support.iscsi_service import Iscsi
+from support.iscsi_service import FREQUENT_CHECKS, Iscsi
 from support.stack import Stack
 
 from gateway.mds.config import LEASE_MAX_S
@@ -17,11 +17,17 @@ def long_lease(stack: Stack) -> None:
 
 
 @pytest.fixture
-def gateways(stack: Stack) -> Iterator[Callable[..., Iscsi]]:
-    made: list[Iscsi] = []
+def frequent_checks() -> None:
+    """For a test that waits for the reports or checks of its `gateways`."""
 
-    def make(name: str = "g1") -> Iscsi:
-        made.append(Iscsi(stack, name))
+
+@pytest.fixture
+def gateways(stack: Stack, request: pytest.FixtureRequest) -> Iterator[Callable[..., Iscsi]]:
+    made: list[Iscsi] = []
+    usual = FREQUENT_CHECKS if "frequent_checks" in request.fixturenames else ""
+
+    def make(name: str = "g1", prelude: str = usual) -> Iscsi:
+        made.append(Iscsi(stack, name, prelude))
         return made[-1]
 
     yield make

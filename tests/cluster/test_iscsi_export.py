@@ -139,6 +139,7 @@ def test_unit_0_comes_and_goes(iscsi: Iscsi) -> None:
     assert not reaches(portal, lun=0)
 
 
+@pytest.mark.usefixtures("frequent_checks")
 def test_a_unit_whose_options_change_is_never_missed_by_a_session(iscsi: Iscsi) -> None:
     (portal,) = iscsi.export("a")["portals"]
     words = ["qemu-img", "bench", "-f", "raw", "-d", "1", "-c", "1000000000"]
@@ -161,6 +162,7 @@ def forget_what_is_exported(stack: Stack) -> None:
     stack.mds.start()
 
 
+@pytest.mark.usefixtures("frequent_checks")
 def test_a_volume_that_is_gone_is_said_and_the_others_go_on(stack: Stack, iscsi: Iscsi) -> None:
     stack.create_volume("b", "1G")
     (portal,) = iscsi.export("a")["portals"]
@@ -243,6 +245,7 @@ def test_sessions_are_listed(iscsi: Iscsi) -> None:
         program.wait()
 
 
+@pytest.mark.usefixtures("frequent_checks")
 def test_resize(iscsi: Iscsi) -> None:
     (portal,) = iscsi.export("a")["portals"]
     done = iscsi.stack.copygate_json("iscsi", "resize", "a", "2G")
@@ -430,6 +433,7 @@ def test_two_gateways_one_has_the_volume(stack: Stack, gateways: Callable[..., I
     assert [g["gateway"] for g in second.exports()["a"]["gateways"]] == ["g2"]
 
 
+@pytest.mark.usefixtures("frequent_checks")
 def test_a_volume_is_taken_back_from_an_nbd_client(stack: Stack, iscsi: Iscsi) -> None:
     (portal,) = iscsi.export("a")["portals"]
     assert not iscsi.exports()["a"]["luns"][0]["taken_over"]

@@ -94,6 +94,7 @@ def standby(iscsi, gateways, portal):
     return found
 
 
+@pytest.mark.usefixtures("frequent_checks")
 def test_second_host_is_refused_until_the_first_has_logged_out(iscsi, portal):
     with log_in(portal, "two") as second:
         with log_in(portal, "one") as first, log_in(portal, "one", isid=2) as other_path:
@@ -121,6 +122,7 @@ def test_hosts_that_follow_each_other_at_once_are_all_admitted(portal):
             assert status != REFUSED, number
 
 
+@pytest.mark.usefixtures("frequent_checks")
 def test_the_advised_mark_admits_a_cluster_and_is_kept(iscsi, portal):
     iscsi.command("export", "/a", "--shared")
     with log_in(portal, "one") as first, log_in(portal, "two") as second:
@@ -136,6 +138,7 @@ def test_the_advised_mark_admits_a_cluster_and_is_kept(iscsi, portal):
         assert iscsi.exports()["a"]["luns"][0]["shared"] is shared
 
 
+@pytest.mark.usefixtures("frequent_checks")
 def test_host_at_another_gateway_keeps_the_lun(iscsi, portal, standby):
     with connect(portal, "one") as active_path:
         assert write(active_path) == GOOD
@@ -150,6 +153,7 @@ def test_host_at_another_gateway_keeps_the_lun(iscsi, portal, standby):
         assert activate(standby_path, 2) == write(standby_path) == GOOD
 
 
+@pytest.mark.usefixtures("frequent_checks")
 def test_refused_host_does_not_keep_the_lun_at_its_gateway(iscsi, portal, standby):
     with connect(portal, "one") as first:
         assert write(first) == GOOD
@@ -178,6 +182,7 @@ def test_host_that_returns_in_time_keeps_the_lun_through_a_restart(iscsi, portal
             assert read(first) == b"1"
 
 
+@pytest.mark.usefixtures("frequent_checks")
 def test_dead_host_is_replaced_and_cannot_continue_after_a_write(iscsi, portal, standby):
     with connect(portal, "one") as first:
         assert write(first, b"1") == GOOD

@@ -136,6 +136,7 @@ def test_target_that_is_down_or_stuck_affects_no_other(iscsi: Iscsi, portal):
     assert seen == {TRY_AGAIN, "a"}
 
 
+@pytest.mark.usefixtures("frequent_checks")
 def test_hung_tgtd_is_reported_and_replaced(iscsi: Iscsi, portal):
     def reported():
         (export, _) = iscsi.stack.copygate_json("iscsi", "list")["exports"]

@@ -20,6 +20,12 @@ from gateway.iscsi.export_records import list_exports
 pytestmark = pytest.mark.skipif(missing() is not None, reason=str(missing()))
 
 HOST = "iqn.2026-11.test:x"
+# A gateway waits in vain for a revision of another cluster.
+NO_WAIT_FOR_REVISIONS = """
+import functools
+from gateway.iscsi.gateway import Gateway
+Gateway.settled = functools.partialmethod(Gateway.settled, timeout_s=0)
+"""
 
 
 @pytest.fixture
@@ -68,7 +74,9 @@ def test_commands_on_another_machine_add_no_gateway(stack, iscsi):
     assert copygate.Exports(stack.session).create("b", portals=[free_address()]).gateway == "g1"
 
 
-def test_gateway_of_another_cluster_is_not_added(stack_factory, iscsi):
+def test_gateway_of_another_cluster_is_not_added(stack_factory, gateways):
+    iscsi = gateways(prelude=NO_WAIT_FOR_REVISIONS)
+    iscsi.daemon.start()
     other = stack_factory()
     other.create_volume("a", "4M")
     copygate.Exports(other.session).create("a", gateway="far")

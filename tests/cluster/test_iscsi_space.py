@@ -56,6 +56,7 @@ def is_warned(portal: str, lun: int = 1) -> bool:
     return first.code == SOFT_THRESHOLD
 
 
+@pytest.mark.usefixtures("frequent_checks")
 def test_hosts_are_warned_about_the_pool_that_holds_their_volume(stack, iscsi, small_disk):
     def shows_small_pool(lun):
         pools = stack.copygate_json("pool", "list")

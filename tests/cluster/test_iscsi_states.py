@@ -12,7 +12,7 @@ from gateway.proto.nameserver2_pb2 import FindFileMountPointRequest
 from support import isolation, scsi
 from support.iscsi import missing
 from support.iscsi_login import Login, options
-from support.iscsi_service import PREFIX, reaches
+from support.iscsi_service import FREQUENT_S, PREFIX, reaches
 from support.libnbd import close, connect
 from support.process import free_port, tcp_accepts
 from support.raw_iscsi import RawSession
@@ -25,7 +25,6 @@ from gateway.api.exports import Exports
 from gateway.api.snapshots import Snapshots
 from gateway.base.session import Session
 from gateway.errors import BusyError
-from gateway.iscsi.activation import CHECK_S
 
 pytestmark = pytest.mark.skipif(missing() is not None, reason=str(missing()))
 
@@ -58,6 +57,7 @@ def pair(iscsi, gateways):
     return found
 
 
+@pytest.mark.usefixtures("frequent_checks")
 def test_no_gateway_serves_a_partial_rollback(stack, iscsi, pair):
     def read(portal):
         with RawSession(portal, IQN, initiator="iqn.2026-11.test:new") as session:
@@ -121,6 +121,7 @@ def test_host_keeps_its_disk_unless_forced(stack, pair):
     assert first.tgtds() == []
 
 
+@pytest.mark.usefixtures("frequent_checks")
 def test_last_gateway_becomes_active(pair):
     (first, _), (second, portal) = pair
     second.command("unexport", "a", "--gateway", "g1")
@@ -129,6 +130,7 @@ def test_last_gateway_becomes_active(pair):
     assert reaches(portal)
 
 
+@pytest.mark.usefixtures("frequent_checks")
 def test_replacement_gateway_reports_each_group_once(stack, gateways, pair):
     def groups(portal):
         with RawSession(portal, IQN) as session:
@@ -150,6 +152,7 @@ def test_replacement_gateway_reports_each_group_once(stack, gateways, pair):
     assert "iscsi serve --gateway g1" in stack.copygate(*words, "g1").stdout
 
 
+@pytest.mark.usefixtures("frequent_checks")
 def test_host_on_a_standby_is_a_fault_until_the_lun_can_follow_it(stack, pair):
     (first, active), (_, standby) = pair
     first.command("export", "a", "--shared")
@@ -184,11 +187,13 @@ def test_gateway_that_has_become_the_only_one_accepts_logins_during_an_outage(st
             wait_until(accepts, "a login", interval=0.2)
 
 
+@pytest.mark.usefixtures("frequent_checks")
 def test_lun_follows_a_host_whose_login_fails_on_the_standby(pair):
     wait_until(lambda: reaches(pair[1][1]), "the move", interval=1)
 
 
 @pytest.mark.skipif(isolation.missing() is not None, reason=str(isolation.missing()))
+@pytest.mark.usefixtures("frequent_checks")
 def test_portal_is_a_fault_while_its_address_is_gone_or_has_no_link(stack, gateways):
     def ip(line):
         run(*host.wrapper, "ip", *line.split())
@@ -215,13 +220,14 @@ def test_portal_is_a_fault_while_its_address_is_gone_or_has_no_link(stack, gatew
         run(*host.wrapper, "iscsi-readcapacity16", f"iscsi://192.0.2.1/{IQN}/1")
 
 
+@pytest.mark.usefixtures("frequent_checks")
 def test_gateway_waits_for_a_live_nbd_client_and_then_becomes_active(stack, iscsi):
     (portal,) = iscsi.export("a")["portals"]
     nbd = stack.gateway("a")
     handle = connect(nbd.uri)
     handle.pwrite(bytes(512), 0)
     wait_until(lambda: states(iscsi) == ["standby"], "the loss of the volume", interval=0.3)
-    time.sleep(2.5 * CHECK_S)
+    time.sleep(2.5 * FREQUENT_S)
     handle.pwrite(DATA, 0)
     assert states(iscsi) == ["standby"]
     assert "iscsi take" in iscsi.export_as_is("a", status=1)["reason"]

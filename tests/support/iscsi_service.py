@@ -8,6 +8,7 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
+from support.forked import copygate_after
 from support.process import Daemon, free_port
 from support.stack import Stack, processes_of
 from support.tools import COPYGATE, run
@@ -15,13 +16,20 @@ from support.waiting import LIMIT_S
 
 PREFIX = "iqn.2026-11.io.copygate"
 READY = "runs until you press Ctrl-C"
+FREQUENT_S = 1.0
+FREQUENT_CHECKS = f"""
+from gateway.iscsi import activation, gateway, placement, space
+gateway.FOLLOW_S = activation.CHECK_S = placement.CHECK_S = space.CHECK_S = {FREQUENT_S}
+"""
+"""A prelude that shortens the pauses between a gateway's reports and checks, but no deadline."""
 
 
 class Iscsi:
     """`copygate iscsi serve` of a store, in a folder of its own, and the commands that go with
     it."""
 
-    def __init__(self, stack: Stack, name: str = "g1") -> None:
+    def __init__(self, stack: Stack, name: str = "g1", prelude: str = "") -> None:
+        """`prelude` is Python code that the gateway runs first."""
         self.stack = stack
         self.name = name
         # Unix socket paths hold 107 bytes at most.
@@ -30,7 +38,8 @@ class Iscsi:
         self.daemon = Daemon(
             f"iscsi-{name}",
             [
-                *(COPYGATE, "--mds", stack.mds_address, "--mds-grpc"),
+                *(copygate_after(prelude) if prelude else [COPYGATE]),
+                *("--mds", stack.mds_address, "--mds-grpc"),
                 *(f"127.0.0.1:{stack.grpc_port}", "iscsi", "serve"),
                 *("--gateway", name, "--run-dir", str(self.folder)),
             ],
