@@ -56,7 +56,7 @@ def _has_objects(ceph, image):
 
 
 def _limit_writes(ceph, mebibytes):
-    ceph.ceph("config", "set", "osd", "osd_max_write_size", mebibytes)
+    ceph.ask("config set", who="osd", name="osd_max_write_size", value=str(mebibytes))
     (ceph.folder / "large").write_bytes(DATA[:OBJECT])
     put = ("rados", "-p", POOL, "-b", OBJECT, "put", "large", ceph.folder / "large")
 

@@ -10,7 +10,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
-from support.ceph import MON_CAPS, OSD_CAPS, USER
+from support.ceph import USER
 from support.process import Daemon, says
 from support.stack import hanging
 from support.waiting import LIMIT_S, wait_until
@@ -34,7 +34,7 @@ with core.Client(sys.argv[1]) as client, client.open_volume("disk") as volume:
 @pytest.fixture
 def client(stack, ceph):
     stack.create_volume("disk", "16M")
-    ceph.ceph("osd", "blocklist", "clear")
+    ceph.ask("osd blocklist clear")
     with core.Client(stack.mds_address) as client:
         yield client
 
@@ -49,7 +49,7 @@ def writer(stack, client):
 
 
 def _blocklist_days(ceph):
-    entries = json.loads(ceph.ceph("osd", "dump", "--format", "json"))["blocklist"]
+    entries = ceph.blocklist()
     now = datetime.datetime.now(datetime.UTC)
     return [(datetime.datetime.fromisoformat(end) - now).days for end in entries.values()]
 
@@ -114,8 +114,7 @@ def test_short_blocklist_entry_is_replaced(stack, ceph, client, writer):
 
 
 def test_takeover_is_refused_while_a_short_entry_cannot_be_replaced(stack, ceph, client, writer):
-    set_caps = ("auth", "caps", f"client.{USER}", "osd", OSD_CAPS, "mon")
-    ceph.ceph(*set_caps, "profile rbd")
+    ceph.set_capabilities(USER, mon="profile rbd")
     try:
         with hanging(writer):
             address = _break_lock_for_an_hour(stack)
@@ -124,7 +123,7 @@ def test_takeover_is_refused_while_a_short_entry_cannot_be_replaced(stack, ceph,
             ceph.ceph("osd", "blocklist", "rm", address)
             client.open_volume("disk").close()
     finally:
-        ceph.ceph(*set_caps, MON_CAPS)
+        ceph.set_capabilities(USER)
     assert min(_blocklist_days(ceph)) > 1000
 
 

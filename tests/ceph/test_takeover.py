@@ -133,7 +133,7 @@ def _link_clone(stack, ceph, parent):
     clone = stack.images["disk"] = f"{parent}-clone"
     ceph.rbd("clone", "--rbd-default-clone-format=2", f"{parent}@base", clone)
     stack.copygate("volume", "link", "disk", f"rbd:{POOL}/{clone}", "--ceph-user", USER)
-    ceph.ceph("osd", "blocklist", "clear")
+    ceph.ask("osd blocklist clear")
     return clone
 
 
@@ -345,17 +345,14 @@ def test_no_writer_starts_while_another_may_lift_the_entry(
 def test_late_takeover_does_not_lift_the_new_entry(
     stack, ceph, client, writer, paused_takeover, step
 ):
-    def blocklist():
-        return json.loads(ceph.ceph("osd", "dump", "--format=json"))["blocklist"]
-
     with hanging(writer):
         _break_lock_for_an_hour(stack)
         finish = paused_takeover(step)
         with client.open_volume("disk") as volume:
-            entries = blocklist()
+            entries = ceph.blocklist()
             assert finish().startswith("FencedError")
             volume.pwrite(b"new", 0)
-    assert blocklist() == entries
+    assert ceph.blocklist() == entries
 
 
 def test_error_has_the_command_that_forgets_a_crashed_takeover(

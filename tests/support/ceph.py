@@ -11,6 +11,7 @@ The daemons have no admin socket, so `ceph tell` gets no answer. Use `ceph confi
 
 import base64
 import itertools
+import json
 import os
 import struct
 import uuid
@@ -66,6 +67,14 @@ bluestore_cache_size = 134217728
 bluestore_fsck_on_mkfs = false
 """
 
+_ASK = """
+import rados, sys
+with rados.Rados(conffile="") as cluster:
+    status, output, message = cluster.mon_command(sys.argv[1], b"")
+sys.stdout.buffer.write(output)
+sys.exit(message or status if status else 0)
+"""
+
 # Chooses an OSD for each of the three shards separately, so that one OSD is enough.
 _ERASURE_RULE = "rule shards {{\nid 99\ntype erasure\nmin_size 3\nmax_size 3\n{}}}\n".format(
     3 * "step take default\nstep choose indep 1 type osd\nstep emit\n"
@@ -115,6 +124,16 @@ class Ceph:
         """Runs `ceph` as the administrator and returns its output."""
         return self._run("ceph", *arguments, **kwargs)
 
+    def ask(self, prefix, **arguments):
+        """Sends one command to the monitor and returns its output, with a quarter of the CPU time
+        of `ceph`, which first loads the descriptions of all commands."""
+        command = json.dumps({"prefix": prefix, **arguments})
+        return self._run("/usr/bin/python3", "-I", "-c", _ASK, command)
+
+    def blocklist(self):
+        """The time at which each address's entry ends."""
+        return json.loads(self.ask("osd dump", format="json"))["blocklist"]
+
     def create_image(self, size, *options):
         """Creates an image in POOL and returns its new name. A size without a unit is in bytes."""
         name = f"image{next(self._numbers)}"
@@ -130,7 +149,7 @@ class Ceph:
             self.ceph("osd", "pool", "create", name, 1, 1, "erasure", "shards", "shards")
             self.ceph("osd", "pool", "set", name, "allow_ec_overwrites", "true")
         else:
-            self.ceph("osd", "pool", "create", name, 1)
+            self.ask("osd pool create", pool=name, pg_num=1)
         self.rbd("pool", "init", name)
         return name
 
@@ -147,14 +166,15 @@ class Ceph:
     def create_user(self, osd=OSD_CAPS, mon=MON_CAPS):
         """Adds a user to the keyring and returns its new name, for `--ceph-user`."""
         name = f"user{next(self._numbers)}"
-        entry = self.ceph("auth", "get-or-create", f"client.{name}", "osd", osd, "mon", mon)
+        caps = ["osd", osd, "mon", mon]
+        entry = self.ask("auth get-or-create", entity=f"client.{name}", caps=caps)
         with (self.folder / "keyring").open("a") as keyring:
             keyring.write(entry)
         return name
 
     def set_capabilities(self, user, osd=OSD_CAPS, mon=MON_CAPS):
         """Replaces them. Existing connections keep the former ones."""
-        self.ceph("auth", "caps", f"client.{user}", "osd", osd, "mon", mon)
+        self.ask("auth caps", entity=f"client.{user}", caps=["osd", osd, "mon", mon])
 
     def _configure(self):
         self.folder.mkdir(parents=True, exist_ok=True)
@@ -195,12 +215,12 @@ class Ceph:
         for number, osd in enumerate(self.osds):
             identity = uuid.uuid4()
             self._make_osd_directory(self.folder / f"osd-{number}")
-            self.ceph("osd", "new", identity, number)
+            self.ask("osd new", uuid=str(identity), id=number)
             self._run("ceph-osd", "-i", number, "--mkfs", "--osd-uuid", identity)
             osd.launch()
         for osd in self.osds:
             osd.wait_ready()
-        self.ceph("osd", "pool", "create", POOL, self.placement_groups)
+        self.ask("osd pool create", pool=POOL, pg_num=self.placement_groups)
         self.rbd("pool", "init", POOL)
         return self
 
