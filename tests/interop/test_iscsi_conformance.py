@@ -113,6 +113,9 @@ NEWER_SKIPS = {
 READ_ONLY_SUITE = "ReadOnly"
 """It needs a write-protected unit, and skips itself on any other."""
 
+SHORTER_FORMS = ("Read12", "Write12", "Verify10", "Verify12", "WriteVerify10", "WriteVerify12")
+"""Long suites that repeat those of the 16-byte commands."""
+
 
 def _run(target: Target, log: Path, suites: dict[str, list[str]]) -> list[Result]:
     urls = [target.url(portal=number) for number in range(len(target.ports))]
@@ -137,7 +140,7 @@ def _judge(results: list[Result], failures: dict[str, str], skips: dict[str, str
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("kind", ["thin", "thick"])
+@pytest.mark.parametrize("kind", ["thin", "thick", "thin-without-shorter-forms"])
 def test_every_conformance_test_ends_as_the_tables_say(
     targets: Targets, tmp_path: Path, kind: str
 ) -> None:
@@ -148,10 +151,9 @@ def test_every_conformance_test_ends_as_the_tables_say(
     targets.volume(size="256M")
     options = {"thin": "no"} if kind == "thick" else {}
     target = targets.target([Lun("disk", options=options)], portals=2)
+    omitted = (READ_ONLY_SUITE, *(SHORTER_FORMS if kind == "thin-without-shorter-forms" else ()))
     suites = {
-        suite: tests
-        for suite, tests in conformance.list_tests().items()
-        if suite != READ_ONLY_SUITE
+        suite: tests for suite, tests in conformance.list_tests().items() if suite not in omitted
     }
     results = _run(target, tmp_path / "iscsi-test-cu.log", suites)
     newer = "iSCSISendTargets" in suites  # of 1.20

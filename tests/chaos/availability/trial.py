@@ -127,9 +127,8 @@ async def _fail(site, row, fault, clients, writers):
     return max((writers[client].longest_s for client in served), default=None)
 
 
-async def _run(site, row, faults):
+async def _run(site, failures, timers):
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(64))
-    timers = _IMPATIENT if row.part in ("gateway", "machine", "link") else _TIMERS
     clients = [Initiator(site, name, timers) for name in ("windows", "one-path")]
     clients += [Qemu(site, name) for name in ("nbd", "nbdkit")]
     async with contextlib.AsyncExitStack() as cleanup:
@@ -146,7 +145,7 @@ async def _run(site, row, faults):
             await writer.progress()
         await site.healthy()
         pauses = {}
-        for fault in faults:
+        for row, fault in failures:
             try:
                 pauses[fault] = await _fail(site, row, fault, clients, writers)
             except (AssertionError, TimeoutError) as error:
@@ -155,9 +154,16 @@ async def _run(site, row, faults):
         return pauses
 
 
+def run_failures(folder, failures, lease_s, timers=_TIMERS):
+    """Like run_row(), for pairs of a row and a fault. They need one layout and different faults."""
+    [layout] = {row.layout for row, _ in failures}
+    folder.mkdir(parents=True, exist_ok=True)
+    with Network(namespaces(layout), folder) as network:
+        site = Site(folder, network, layout, lease_s)
+        return network.on(CLIENTS, lambda: asyncio.run(_run(site, failures, timers)))
+
+
 def run_row(folder, row, lease_s, faults=None):
     """Raises if the cluster does not behave as the row says. Returns each fault's longest pause."""
-    folder.mkdir(parents=True, exist_ok=True)
-    with Network(namespaces(row.layout), folder) as network:
-        site = Site(folder, network, row.layout, lease_s)
-        return network.on(CLIENTS, lambda: asyncio.run(_run(site, row, faults or row.faults)))
+    timers = _IMPATIENT if row.part in ("gateway", "machine", "link") else _TIMERS
+    return run_failures(folder, [(row, fault) for fault in faults or row.faults], lease_s, timers)
