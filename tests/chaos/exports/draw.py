@@ -37,6 +37,8 @@ SHARED_PORTS = "shared-ports"
 """Can be omitted like a kind. Each target then has its own port."""
 ALL_GATEWAYS, FLOATING = "all-gateways", "floating"
 """The closing phases. They can be omitted too."""
+SHORT_RUN = 25
+"""The length of seed 1 in CI."""
 _NAMES = ("a", "b", "c", "d", "e", UP_VOLUME)
 _KEPT_REFUSALS = 0.15
 

@@ -4,7 +4,7 @@
 from itertools import product
 
 import click
-from chaos.exports.draw import FLOATING, draw
+from chaos.exports.draw import FLOATING, SHORT_RUN, draw
 from chaos.exports.model import predict
 from chaos.exports.state import State
 
@@ -12,9 +12,9 @@ from gateway.cli.iscsi import iscsi
 from gateway.cli.main import cli
 
 
-def accepted_steps(seed):
+def accepted_steps(seed, length=40):
     state = State()
-    for step in draw(seed, 40):
+    for step in draw(seed, length):
         state, refusal = predict(state, step)
         if refusal is None:
             yield step
@@ -23,7 +23,7 @@ def accepted_steps(seed):
 def reuses_a_group(seed):
     """Whether a volume's port group passes to another gateway while the volume has two paths."""
     state, holders = State(), {}
-    for step in draw(seed, 40):
+    for step in draw(seed, SHORT_RUN):
         state, _ = predict(state, step)
         for target in state.targets.values():
             for lun, (name, path) in product(target.luns.values(), target.paths.items()):
@@ -34,20 +34,20 @@ def reuses_a_group(seed):
     return False
 
 
-def test_a_seed_of_the_short_run_gives_a_port_group_to_another_gateway():
-    assert any(map(reuses_a_group, (1, 2)))
+def test_the_short_run_gives_a_port_group_to_another_gateway():
+    assert reuses_a_group(1)
 
 
 def test_the_short_run_converts_an_export_to_a_floating_address():
     def converts(seed):
         state = State()
-        for step in accepted_steps(seed):
+        for step in accepted_steps(seed, SHORT_RUN):
             if "--floating" in step:
                 return state.target_of(state.volume(step.name)) is not None
             state, _ = predict(state, step)
         return False
 
-    assert any(map(converts, (1, 2)))
+    assert converts(1)
 
 
 def test_the_floating_phase_can_be_omitted():
