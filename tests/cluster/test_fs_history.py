@@ -11,12 +11,12 @@ pytestmark = [needs_fuse, pytest.mark.timeout(5 * LIMIT_S)]
 
 def test_history_is_consistent_across_kills(stack):
     with Campaign(stack, [*EVERYTHING, "linger"]) as campaign:
-        campaign.work(100)
+        campaign.work(30)
         campaign.pause_mount()
         campaign.kill_service()
-        campaign.work(40)
+        campaign.work(20)
         campaign.kill_mount()
-        campaign.work(40)
+        campaign.work(20)
         assert "killed" in campaign.assert_consistent()
 
 

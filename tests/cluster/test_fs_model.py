@@ -16,13 +16,17 @@ from support.waiting import LIMIT_S, wait_until
 
 pytestmark = [needs_fuse, pytest.mark.timeout(5 * LIMIT_S)]
 
-KILLS_OF_EACH = 3
 OPERATIONS_BETWEEN = 120
-S3 = pytest.param("s3", marks=pytest.mark.skipif(not is_installed(), reason="no python3-swift"))
+NEEDS_SWIFT = pytest.mark.skipif(not is_installed(), reason="no python3-swift")
+CASES = [
+    pytest.param("volume", 1, id="volume"),
+    pytest.param("volume", 3, id="volume-long"),
+    pytest.param("s3", 3, id="s3", marks=NEEDS_SWIFT),
+]
 
 
-@pytest.mark.parametrize("place", ["volume", S3])
-def test_nothing_closed_or_synced_is_lost(stack_factory, tmp_path, place):
+@pytest.mark.parametrize(("place", "kills_of_each"), CASES)
+def test_nothing_closed_or_synced_is_lost(stack_factory, tmp_path, place, kills_of_each):
     stack = stack_factory(replicas=3 if place == "volume" else 1)
     rng, reference, log = random.Random(SEED), tmp_path / "reference", tmp_path / "operations"
     reference.mkdir()
@@ -43,7 +47,7 @@ def test_nothing_closed_or_synced_is_lost(stack_factory, tmp_path, place):
             assert worker.poll() is None, tail(log)
             return log.read_text().count("\n")
 
-        victims = [service, *shares.mounts.values()] * KILLS_OF_EACH + stack.chunkservers[1:]
+        victims = [service, *shares.mounts.values()] * kills_of_each + stack.chunkservers[1:]
         for victim in rng.sample(victims, len(victims)):
             goal = operations() + OPERATIONS_BETWEEN
             wait_until(lambda goal=goal: operations() > goal, "operations", interval=0.05)
