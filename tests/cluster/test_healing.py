@@ -22,13 +22,14 @@ pytestmark = pytest.mark.timeout(900)
 SIZE = 1 << 30
 HEALING_LIMITS = 2  # healing takes minutes
 OPTIONS = ("--wal-size", "64M")
-SOON = ("--copysets", "3", "--unstable-after", "8s", "--offline-after", "20s")
+SOON = ("--copysets", "3", "--unstable-after", "8s", "--offline-after", "12s")
 
 
 @pytest.fixture
 def four(stack_factory: Any) -> Iterator[tuple[Stack, Writer]]:
     """Three replicas on chunkservers in four zones, with a volume under load."""
     stack = stack_factory(replicas=3, chunkserver_options=OPTIONS, mds_options=SOON)
+    stack.restart_mds(schedule_interval_s=1)
     stack.add_chunkserver()
     stack.create_volume("disk", str(SIZE))
     writer = Writer(stack.gateway("disk").uri, default_layout(SIZE), seed=5).start()

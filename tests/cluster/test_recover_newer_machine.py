@@ -5,6 +5,7 @@ import threading
 
 import pytest
 from support.secured import SecuredStack
+from support.stack import SHORT_LEASE_S
 from support.waiting import wait_until
 
 from gateway.api.recovery import recover_metadata
@@ -23,6 +24,7 @@ def stack(tmp_path):
     """The MDS is stopped, and half of the volumes have their data on the newer chunkserver."""
     small = ("--wal-size", "32M", "--reserve", "8M")
     with SecuredStack(tmp_path, mds_options=("--copysets", "2"), chunkserver_options=small) as up:
+        up.restart_mds(lease_s=SHORT_LEASE_S)  # each recovery waits for a lease
         cluster = Connection(up.session)
         up.copygate("cluster", "balance", "--pause")
         for name in NAMES:
