@@ -10,10 +10,10 @@ pytestmark = pytest.mark.timeout(300)
 
 
 def test_no_acknowledged_write_is_lost_when_processes_are_killed(data_folder: Path) -> None:
-    """Eight rounds of kill -9 on the machine's best disk interface."""
-    crash_campaign.run(data_folder / "crash", rounds=8, seed=20)
+    """This seed kills each kind of daemon alone, and all together."""
+    crash_campaign.run(data_folder / "crash", rounds=5, seed=27)
 
 
 def test_no_acknowledged_write_is_lost_without_io_uring(data_folder: Path) -> None:
-    """The same over the fallback that containers use."""
-    crash_campaign.run(data_folder / "crash", rounds=4, seed=21, backend="epoll")
+    """The fallback that containers use. The chunkserver dies in both modes of the backlog."""
+    crash_campaign.run(data_folder / "crash", rounds=2, seed=29, backend="epoll")

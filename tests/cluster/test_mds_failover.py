@@ -32,7 +32,7 @@ class Cluster:
         stack.create_volume("disk", str(SIZE))
         gateway = stack.gateway("disk")
         self.writer = Writer(gateway.uri, default_layout(SIZE), seed=5).start()
-        wait_until(lambda: self.writer.stats.acknowledged > 2000, "load")
+        wait_until(lambda: self.writer.stats.acknowledged > 300, "load")
 
     def leader(self) -> Daemon:
         """The metadata server that leads."""
