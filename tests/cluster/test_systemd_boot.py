@@ -64,8 +64,14 @@ printf '[Service]\\nRestartSec=50ms\\n' > /run/systemd/system/copygate-mds.servi
 printf '[mds]\\nlisten = "10.9.8.7:6700"\\nallow_remote = true\\n' > /etc/copygate/copygate.toml
 systemctl daemon-reload
 systemctl start copygate-mds || true
+until [ "$(systemctl show -P NRestarts copygate-mds)" -gt 0 ]; do sleep 0.2; done
+# The further tries fail before Python starts.
+printf 'ExecStartPre=\\nExecStartPre=test -e /run/has-address\\n' \\
+    >> /run/systemd/system/copygate-mds.service.d/fast.conf
+systemctl daemon-reload
 until [ "$(systemctl show -P NRestarts copygate-mds)" -gt 6 ]; do sleep 0.2; done
 ip address add 10.9.8.7/32 dev lo
+touch /run/has-address
 until systemctl is-active copygate-mds; do sleep 0.2; done
 copygate status
 

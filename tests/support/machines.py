@@ -46,9 +46,6 @@ shift 3
 exec "$@"
 """
 _FROM_CHECKOUT = """
-for package in /var/cache/apt/archives/*.deb; do
-    dpkg-deb --fsys-tarfile $package | tar -x --keep-directory-symlink -C /
-done
 ldconfig
 cd /opt/copygate
 mkdir bin

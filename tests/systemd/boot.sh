@@ -4,7 +4,12 @@
 # HOME has the machine's changes to ROOT, and its disks. All machines see SHARED at /shared.
 set -euo pipefail
 root=$1 home=$2 shared=$3 hierarchy=$4
-mount -t overlay -o "lowerdir=$root,upperdir=$home/changes,workdir=$home/work" none "$home/root"
+if [ -e "$home/library" ]; then # a checkout needs the files of tgt and etcd
+    root=$root.unpacked:$root
+fi
+# The host's page cache survives a machine's power cut, so the system disk need not sync.
+rm -rf "$home/work/work"
+mount -t overlay -o "lowerdir=$root,upperdir=$home/changes,workdir=$home/work,volatile" none "$home/root"
 cd "$home/root"
 mount --bind "$home/disks" disks
 mount --bind "$shared" shared

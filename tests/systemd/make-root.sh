@@ -4,7 +4,7 @@
 # It has everything that the packages depend on, because the machines have no route to a mirror.
 set -euo pipefail
 root=$1 hierarchy=$2
-rm -rf --one-file-system "$root" "$root.new"
+rm -rf --one-file-system "$root" "$root.new" "$root.unpacked"
 mirror=$(apt-get indextargets --format '$(CODENAME) $(ORIGIN) $(REPO_URI)' 'Created-By: Packages' |
     sed -n 's/^bookworm Debian //p' | tail -n 1)
 {
@@ -14,7 +14,7 @@ mirror=$(apt-get indextargets --format '$(CODENAME) $(ORIGIN) $(REPO_URI)' 'Crea
 packages=(systemd-sysv dbus iproute2 procps adduser openssl ca-certificates curl python3 fuse3
     libnbd-bin qemu-utils nbdkit nbdkit-plugin-python libisal2 liburing2 keepalived)
 # The maintainer scripts of tgt and etcd are part of the test, so these are only downloaded.
-# Each machine unpacks all that the cache has, so the installed packages leave it first.
+# All that the cache has is unpacked below, so the installed packages leave it first.
 unshare --mount --pid --fork --mount-proc mmdebstrap --quiet --mode=root --variant=apt \
     --skip=cleanup/apt --aptopt="$root.apt.conf" --dpkgopt=force-unsafe-io \
     --include="${packages[*]}" --customize-hook='upload /etc/hosts /etc/hosts' \
@@ -35,4 +35,10 @@ echo 'APT::Install-Recommends "false";' >etc/apt/apt.conf.d/99mmdebstrap
 truncate --size 0 etc/resolv.conf
 rm -f var/lib/dbus/machine-id
 mkdir disks shared
+# A further layer, for the machines that run a checkout and install no package.
+mkdir -p "$root.unpacked"/usr/{bin,lib,sbin}
+cp -P bin lib sbin "$root.unpacked"
+for package in var/cache/apt/archives/*.deb; do
+    dpkg-deb --fsys-tarfile "$package" | tar -x --keep-directory-symlink -C "$root.unpacked"
+done
 mv "$root.new" "$root"

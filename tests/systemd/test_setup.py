@@ -9,6 +9,7 @@ import pytest
 from support.machine_clients import Load, Mailbox
 from support.machines import DISKS, HOST, boot, disk_options
 from support.machines_killed import KILLED
+from support.stored_machines import SMALL_LOG
 from support.waiting import LIMIT_S, wait_until
 
 pytestmark = pytest.mark.timeout(30 * LIMIT_S)
@@ -80,6 +81,8 @@ def test_one_machine_grows_to_three_and_survives_the_loss_of_the_first(network):
     join = f"{setup} --join"
     with network:
         one, two, three = network.add(1, 2, 3, disks=1)
+        for machine in (two, three):
+            machine.run("mkdir -p /etc/copygate; cat >/etc/copygate/copygate.toml", SMALL_LOG)
         assert one.copygate(f"{setup} --dry-run")["steps"]
         assert not one.succeeds("test -e /var/lib/copygate-setup")
         first = one.copygate(setup)

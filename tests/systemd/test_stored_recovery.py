@@ -28,6 +28,11 @@ KEEP_DISKS = "recover last-server --keep-disks --yes"
 MOVE = f"machine set-address {NEW_ADDRESS}"
 REPLACE_SECRETS = "cluster replace-secrets --yes"
 RESET = "machine reset --yes"
+# A chunkserver with the old secrets exits, and each new start costs seconds of CPU time.
+RARE_RESTARTS = """
+mkdir /run/systemd/system/copygate-chunkserver@.service.d
+printf '[Service]\\nRestartSec=30\\n' >/run/systemd/system/copygate-chunkserver@.service.d/test.conf
+"""
 KILLED = """
 import os
 from gateway.setup import state
@@ -205,6 +210,7 @@ def test_replacement_of_secrets_is_finished(network, stored):
     with network:
         one, *others = machines = stored("secrets")
         one.run("cp -a /root/.config/copygate/identity /root/old")
+        each(others, lambda machine: machine.run(RARE_RESTARTS))
         stored_machines.start(machines)
         token = finish(one)["token"]
         each(others, lambda machine: machine.copygate("cluster replace-secrets --join", token))
