@@ -56,7 +56,11 @@ class MdsMark:
     def hear(self, mark: cl.MdsMark) -> None:
         """An MDS of our cluster that is up to date has this mark."""
         if not self._stored.HasField("mark") or mark.revision > self._stored.mark.revision:
-            self._stored.mark.CopyFrom(mark)
+            # A message frees nothing while it lives, so each change in place would take memory.
+            stored = cl.StoredMdsMark()
+            stored.CopyFrom(self._stored)
+            stored.mark.CopyFrom(mark)
+            self._stored = stored
 
     def save(self, *, at_once: bool = False) -> None:
         """Writes the file if it is time and something has changed. Blocking."""
