@@ -232,7 +232,7 @@ static unsigned miss_every_window(struct replicamodel *model) {
 static void a_slow_copy_is_one(uint64_t seed) {
     struct replicamodel *model = &shared;
     model_create(model, seed);
-    model->rate = 32U << 10; // 8 s for a window that is full
+    model->rate = 32U << 10;       // 8 s for a window that is full
     model->hides_committed = true; // it would ask once more, after applying its own log
     model_found(model);
     load(model, 50);
