@@ -26,6 +26,11 @@
 #define COPYSET_HEAD 24U                 // u64 each: group, member, length of the part
 #define SLACK        (1U << 20)          // bytes, see is_mostly_expired
 
+// Version 1 is one sealed file, and has the term of each record's last entry outside the record.
+#define V1_COPYSET_HEAD 40U // u64 each: group, member, last index, its term, length of the record
+#define V1_RECORD_HEAD  24U // u64 floor, u64 last, u32 prunes, u32 chunks
+#define V1_MISSING      20U // u32 terms, u64 index, u64 term
+
 // An append never rewrites a sector of an earlier frame.
 static size_t padded(size_t length) {
     return (length + CG_BLOCK_SIZE - 1) / CG_BLOCK_SIZE * CG_BLOCK_SIZE;
@@ -149,16 +154,54 @@ static bool fits_checkpoint(const struct cg_copyset *copyset) {
            end.index >= copyset->base.index;
 }
 
+static void restore_part(struct cg_store *store, uint64_t group, uint64_t member,
+                         const uint8_t *part, size_t length) {
+    struct cg_copyset *copyset = cg_copyset_of_group(store, group);
+    if (copyset != NULL && copyset->member.self == member) {
+        (void)cg_changes_decode(&copyset->changes, part, length);
+    }
+}
+
+// Turns the record into a part in place: its head moves forward to make room for the term.
+static void restore_v1_record(struct cg_store *store, uint8_t *head, size_t length) {
+    uint64_t index = cg_get_u64(head + 16), term = cg_get_u64(head + 24);
+    uint8_t *part = head + V1_COPYSET_HEAD - V1_MISSING;
+    memmove(part, head + V1_COPYSET_HEAD, V1_RECORD_HEAD);
+    cg_put_u32(part + V1_RECORD_HEAD, 1);
+    cg_put_u64(part + V1_RECORD_HEAD + 4, index);
+    cg_put_u64(part + V1_RECORD_HEAD + 12, term);
+    restore_part(store, cg_get_u64(head), cg_get_u64(head + 8), part, length + V1_MISSING);
+}
+
+static void restore_v1(struct cg_store *store) {
+    uint8_t *file;
+    size_t length;
+    int64_t version = cg_sealed_load(store->disk, "", NAME, MAGIC, FRAME_MAX, &file, &length);
+    for (size_t at = CG_SEAL_SIZE; version == 1 && length - at >= V1_COPYSET_HEAD;) {
+        uint64_t record = cg_get_u64(file + at + 32);
+        if (record < V1_RECORD_HEAD || record > length - at - V1_COPYSET_HEAD) {
+            break;
+        }
+        restore_v1_record(store, file + at, record);
+        at += V1_COPYSET_HEAD + record;
+    }
+    free(file);
+}
+
+static bool is_v1(struct cg_disk *disk, int handle) {
+    uint8_t seal[CG_SEAL_SIZE];
+    return disk->ops->read(disk, handle, seal, CG_SEAL_SIZE, 0) == CG_SEAL_SIZE &&
+           cg_get_u32(seal + 8) == 1;
+}
+
 static void restore_frame(struct cg_store *store, const uint8_t *frame, size_t length) {
     for (size_t at = FRAME_HEAD; length - at >= COPYSET_HEAD;) {
         uint64_t part = cg_get_u64(frame + at + 16);
         if (part > length - at - COPYSET_HEAD) {
             return;
         }
-        struct cg_copyset *copyset = cg_copyset_of_group(store, cg_get_u64(frame + at));
-        if (copyset != NULL && copyset->member.self == cg_get_u64(frame + at + 8)) {
-            (void)cg_changes_decode(&copyset->changes, frame + at + COPYSET_HEAD, part);
-        }
+        restore_part(store, cg_get_u64(frame + at), cg_get_u64(frame + at + 8),
+                     frame + at + COPYSET_HEAD, part);
         at += COPYSET_HEAD + part;
     }
 }
@@ -187,10 +230,14 @@ void cg_saved_changes_restore(struct cg_store *store) {
     if (handle < 0) {
         return;
     }
-    for (uint64_t offset = 0, length = 1; length > 0; offset += length) {
+    bool is_old = is_v1(store->disk, handle);
+    for (uint64_t offset = 0, length = 1; !is_old && length > 0; offset += length) {
         length = read_frame(store, handle, offset);
     }
     store->disk->ops->close(store->disk, handle);
+    if (is_old) {
+        restore_v1(store);
+    }
     for (uint32_t i = 0; i < store->copyset_count; i++) {
         struct cg_copyset *copyset = store->copysets[i];
         if (fits_checkpoint(copyset)) {
