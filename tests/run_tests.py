@@ -21,9 +21,9 @@ from support.waiting import PATIENCE
 C_SETUPS = {"c": None, "c-least": "least"}
 PYTEST = [sys.executable, "-P", "-m", "pytest"]
 CORES = len(os.sched_getaffinity(0))
-# By phase. A light test uses about half a core, and a heavy one a whole core or more. With more
+# By phase. A light test uses less than half a core, and a heavy one a whole core or more. With more
 # workers, the daemons miss their deadlines.
-WORKERS = {"light": min(8, 2 * CORES), "heavy": min(4, CORES)}
+WORKERS = {"light": min(8, 2 * CORES + 1), "heavy": min(4, CORES)}
 # Without huge pages, page faults take half of the time of the tests with a simulated disk.
 C_ENV = {"GLIBC_TUNABLES": "glibc.malloc.hugetlb=1", **os.environ}
 NO_TESTS = 5  # pytest's exit status
