@@ -9,8 +9,8 @@ from dataclasses import dataclass, field, replace
 from itertools import combinations
 
 ANY_SLOT = "*"
-CLOCKS_S = 0.2
-"""Mounts date their writes to within a round trip, which is long on a busy machine."""
+CLOCKS_S = 0.05
+"""Allows for the error with which mounts date their writes."""
 _LOSE_NOTHING = {"read", "tail", "follow", "stat", "list", "browse"}
 """These change nothing, hold no lock, and open no file that can be deleted."""
 _PLAIN = bytes(range(256)).replace(b"\0", b"0").replace(b"<", b"(")
