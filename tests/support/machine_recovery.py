@@ -16,7 +16,7 @@ def manual(heading):
     """The arguments of each command of a section of docs/recovery.md."""
     page = (ROOT / "docs/recovery.md").read_text().replace("\\\n", "")
     section = page.split(f"# {heading}\n")[1].split("\n#")[0]
-    return re.findall(r"(?m)^    node\d# copygate ([^#\n]*)", section)
+    return re.findall(r"(?m)^ {4,}node\d# copygate ([^#\n]*)", section)
 
 
 def guest(machine, verb, pattern, first=0):

@@ -130,7 +130,7 @@ def test_servers_that_were_only_unreachable_get_their_data_back(network, return_
 
 
 def lose_two_system_disks(network, one, *lost):
-    [keep] = manual("Two system disks")
+    keep = manual("Two system disks")[0]
     lost = prepared(reinstall(network, *lost))
     advice = one.advice()
     assert keep in advice
