@@ -44,7 +44,7 @@ for _command in (*backup_restore.COMMANDS, *backup_schedule.COMMANDS):
 @streams_option
 @click.option(
     "--rate", type=SIZE, default=0,
-    help="Maximum bytes to read per second, for example 50M.",
+    help="Maximum bytes to read per second, for example 50M (default: 0, no fixed limit).",
 )  # fmt: skip
 @click.option("--full", is_flag=True, help="Copy all data and reuse nothing from older backups.")
 @new_target_option

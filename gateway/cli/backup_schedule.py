@@ -47,7 +47,10 @@ lazy from gateway.library.backup_run import run_backups
     help="Keep the latest N backups of each volume, in addition to those of --keep.",
 )  # fmt: skip
 @streams_option
-@click.option("--rate", type=SIZE, default=0, help="Maximum bytes to read per second.")
+@click.option(
+    "--rate", type=SIZE, default=0,
+    help="Maximum bytes to read per second (default: 0, no fixed limit).",
+)  # fmt: skip
 @click.option(
     "--metrics-file", type=click.Path(dir_okay=False),
     help="Write Prometheus metrics to this file, for the node exporter's textfile collector.",

@@ -54,7 +54,7 @@ TRANSFER_S = 600
 )  # fmt: skip
 @click.option(
     "--rate", type=SIZE, default=0,
-    help="Maximum bytes to read per second, for example 50M.",
+    help="Maximum bytes to read per second, for example 50M (default: 0, no fixed limit).",
 )  # fmt: skip
 @click.option(
     "--pool",

@@ -102,7 +102,8 @@ def renew_authority(app: App) -> None:
     new certificate within seconds, and other identities with their next renewal.
 
     If the authority has already expired, run this as root on the machine of the leading MDS. After
-    a leak of its key, use `copygate cluster init --replace` instead.
+    a leak of its key, use `copygate cluster replace-secrets` instead, or in a cluster that was set
+    up by hand, `copygate cluster init --replace`.
     """
     result = Security(app).renew_authority()
     text = f"renewed the certificate authority until {show_time(result.expires)}"

@@ -134,9 +134,10 @@ def _facts(param: click.Option) -> Iterator[str]:
             yield f"{'Less than' if param.type.max_open else 'Maximum:'} {param.type.max}."
     # A default that the help text states is in the user's units: 1d, not 86400.
     unstated = param.show_default or not re.search(r"[(;] ?default", param.help or "")
+    has_default = isinstance(param.default, str | int | float) and param.default != ""
     if isinstance(param.show_default, str):
         yield f"Default: {param.show_default}."
-    elif unstated and not param.is_flag and isinstance(param.default, str | int | float):
+    elif unstated and has_default and not param.is_flag:
         yield f"Default: `{param.default}`."
     if param.required:
         yield "Required."
