@@ -1,6 +1,6 @@
 #!/usr/bin/env python3
 # SPDX-License-Identifier: BSD-3-Clause
-"""Writes the tables of the performance page and README.md, and the chart, from a report.
+"""Writes the tables of README.md and the performance and benchmark pages, and the chart.
 
     make bench BENCH_ARGS="--only published"
     .venv/bin/python bench/tables.py build/bench.json
@@ -25,6 +25,7 @@ from publication import CATCH_UP, PAUSES, Publication, RefusalError, mean, read_
 
 ROOT = Path(__file__).resolve().parents[1]
 _MANUAL, _CHART = "docs/performance.md", "docs/images/against-ceph.svg"
+_METHODS = "docs/internals/benchmarks.md"
 _README_LOADS = ("read-1m-8", "read-4k-32", "write-1m-8", "write-4k-32", "mixed-8k-16")
 _RATIO = "Ratio (95 %)"
 _HEADS = {"p99_ms": "p99, ms", "cpu_us": "CPU, µs", "memory_mib": "Memory, MiB"}
@@ -159,11 +160,11 @@ def render(found: Publication, root: Path) -> dict[str, str]:
         "nbdkit": _comparison(results, NBDKIT),
         "neighbours": _comparison(results, ALONE),
         "catch-up": _catch_up(found),
-        "pauses": _pauses(found),
     }
     return {
         _MANUAL: _filled(root / _MANUAL, manual),
         "README.md": _filled(root / "README.md", {"summary": _summary(results)}),
+        _METHODS: _filled(root / _METHODS, {"pauses": _pauses(found)}),
         _CHART: _chart(results),
     }
 

@@ -16,6 +16,7 @@ import pytest
 from support.tools import ROOT
 
 PAGES = ("docs/performance.md", "README.md", "docs/images/against-ceph.svg")
+METHODS = "docs/internals/benchmarks.md"
 SMALL_READS = "against-ceph-iscsi-read-4k-32"
 
 
@@ -71,7 +72,8 @@ def earlier(report):
 def publish(bench, tmp_path, monkeypatch):
     """Runs tables.py on a copy of the real pages, and returns them."""
     (tmp_path / "docs/images").mkdir(parents=True)
-    for page in PAGES[:2]:
+    (tmp_path / METHODS).parent.mkdir()
+    for page in (*PAGES[:2], METHODS):
         (tmp_path / page).write_text((ROOT / page).read_text())
 
     def run(*reports):
@@ -86,7 +88,7 @@ def publish(bench, tmp_path, monkeypatch):
     return run
 
 
-def test_row_has_the_rates_their_interval_and_the_costs_of_both_sides(report, publish):
+def test_row_has_the_rates_their_interval_and_the_costs_of_both_sides(report, publish, tmp_path):
     report["compared"][SMALL_READS] = {
         "Copygate": runs(3000, 3300, 3000, 3300),
         "Ceph RBD": runs(*[1000] * 4, p99_ms=12.34, cpu_us=150, memory_mib=4321, resting=0.9),
@@ -97,7 +99,7 @@ def test_row_has_the_rates_their_interval_and_the_costs_of_both_sides(report, pu
     assert f"32 | 3,150 | 1,000 | {ratio} | 2.00 / 12.3 | 30.0 / 150 | 100 / 4,320 |\n" in manual
     assert f"TLS: 4 KiB cached random read, depth 32 | 3,150 | Ceph RBD | 1,000 | {ratio}" in readme
     assert "took 0.06 cores during Ceph's turns, and 0.02 during" in manual
-    assert "| Chunkserver | 0.1 | 1.0 | 2.0 | 3.0 |" in manual
+    assert "| Chunkserver | 0.1 | 1.0 | 2.0 | 3.0 |" in (tmp_path / METHODS).read_text()
     assert manual.count("0123abcd") == 1
     assert publish(report) == [manual, readme, chart]
 
