@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""The procedure "Secure a running cluster" of docs/security.md, under verified IO."""
+"""The procedure "Secure a running cluster" of cluster-by-hand.md, under verified IO."""
 
 import json
 import os
