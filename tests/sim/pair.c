@@ -88,8 +88,9 @@ static void heartbeat(struct sim *sim, const struct sim_node *node) {
     };
     note.leads = raft->role == CG_RAFT_LEADER && note.index <= raft->commit_index;
     bool stands = raft->role == CG_RAFT_PRE_CANDIDATE || raft->role == CG_RAFT_CANDIDATE;
+    // The loss of the holder's disk needs an operator, so a failing disk gets no grant.
     note.asks = raft->voter && voters(&note.config) == 2 && raft->role != CG_RAFT_RETIRED &&
-                (stands || (!sim->calm && sim_below(sim, 40) == 0));
+                !node->failing && (stands || (!sim->calm && sim_below(sim, 40) == 0));
     for (uint32_t i = 0; note.leads && i < raft->peer_count; i++) {
         const struct raft_peer *peer = &raft->peer[i];
         if (peer->learner && peer->state == RAFT_REPLICATE &&
