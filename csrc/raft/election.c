@@ -1,9 +1,19 @@
 // SPDX-License-Identifier: BSD-3-Clause
 // Leader election [3.4, 3.6.1] with pre-vote [9.6]. A follower refuses to vote while it hears from
 // a leader [4.2.3]. Leases depend on that promise.
+//
+// A write can take longer than an election timeout. Three rules (not in the dissertation) keep the
+// next election from overtaking one that waits for disks:
+// - A server that is writing a vote neither campaigns nor answers pre-votes.
+// - Nor does a candidate, for twice the time that its own vote took. It repeats its requests.
+// - A vote still counts during the candidate's next pre-vote, because a quick candidate cannot know
+//   how slow its voters are.
 #include <assert.h>
 
 #include "raft/raft_internal.h"
+
+// The longest wait for votes, in election timeouts. One write that hung says little about others.
+#define VOTES_WAIT_MAX 32U
 
 void raft_reset_election(struct cg_raft *raft) {
     uint64_t timeout = raft->options.election_timeout_ns;
@@ -38,6 +48,7 @@ void raft_become_follower(struct cg_raft *raft, uint64_t term, uint64_t leader) 
     raft->role = CG_RAFT_FOLLOWER;
     raft->leader = leader;
     raft->forced = false;
+    raft->campaigning = false;
     raft->quiet = false;
     raft->pre_votes = 0;
     raft->waited = false;
@@ -93,9 +104,7 @@ static void ask_voters(struct cg_raft *raft) {
 // After a pre-vote: voters that heard from the leader slightly later do not answer yet. The retry
 // comes soon, because no other server may be electable.
 //
-// After a campaign: two servers that began at the same moment may have split the vote. The delay
-// must grow, because a vote has to be written first. Otherwise every campaign on a slow disk would
-// be abandoned before its votes are durable.
+// After a campaign's requests: two servers that began at the same moment may have split the vote.
 static void reset_soon(struct cg_raft *raft, unsigned *times) {
     uint64_t pause = raft->options.heartbeat_interval_ns << *times;
     if (pause >= raft->options.election_timeout_ns) {
@@ -134,8 +143,32 @@ void raft_campaign(struct cg_raft *raft, bool forced) {
     raft->forced = forced;
     raft->quiet = false;
     raft->pre_votes = 0;
-    reset_soon(raft, &raft->campaigns);
+    raft->campaigning = true;
+    raft->campaign_ns = raft->now_ns;
+    for (uint32_t i = 0; i < raft->peer_count; i++) {
+        raft->peer[i].voted = false;
+    }
     ask_voters(raft);
+    if (CG_RAFT_MUTATED(SELF_VOTE_NOT_DURABLE)) {
+        raft_count_votes(raft);
+    }
+}
+
+// Restarts the election timer, which has stood still. A voter's write may have to wait for one that
+// is in progress, so a candidate allows for two.
+void raft_vote_written(struct cg_raft *raft) {
+    if (raft->role != CG_RAFT_CANDIDATE) {
+        raft_reset_election(raft);
+        return;
+    }
+    uint64_t wait = 2 * (raft->now_ns - raft->campaign_ns);
+    uint64_t max = VOTES_WAIT_MAX * raft->options.election_timeout_ns;
+    raft->votes_due_ns = raft->now_ns + (wait < max ? wait : max);
+    reset_soon(raft, &raft->campaigns);
+}
+
+static bool awaits_votes(const struct cg_raft *raft) {
+    return raft->role == CG_RAFT_CANDIDATE && raft->now_ns < raft->votes_due_ns;
 }
 
 // A voter that its last configuration removes still campaigns until it knows that the removal is
@@ -177,7 +210,12 @@ static bool waits_for_others(struct cg_raft *raft) {
 }
 
 void raft_tick_election(struct cg_raft *raft) {
-    if (!raft_may_lead(raft) || raft->quiet || raft->now_ns < raft->election_ns) {
+    if (raft->now_ns < cg_raft_deadline(raft)) {
+        return;
+    }
+    if (awaits_votes(raft)) {
+        ask_voters(raft);
+        raft_reset_election(raft);
         return;
     }
     // A new leader's no-op needs a free run of terms.
@@ -205,6 +243,7 @@ static void become_leader(struct cg_raft *raft) {
     raft->leader = raft->options.id;
     raft->role_changed = true;
     raft->forced = false;
+    raft->campaigning = false;
     raft->round = 0;
     raft->campaigns = 0;
     raft->lease_void = false;
@@ -224,10 +263,10 @@ static void become_leader(struct cg_raft *raft) {
 // Counts the votes received. In a real election, this server's own vote counts once it is durable.
 void raft_count_votes(struct cg_raft *raft) {
     bool pre = raft->role == CG_RAFT_PRE_CANDIDATE;
-    bool self =
-        raft->voter && (pre || raft_state_durable(raft) || CG_RAFT_MUTATED(SELF_VOTE_NOT_DURABLE));
+    bool durable = raft_state_durable(raft) || CG_RAFT_MUTATED(SELF_VOTE_NOT_DURABLE);
     uint32_t voters = raft->voter ? 1 : 0;
-    uint32_t granted = self ? 1 : 0;
+    uint32_t voted = durable ? voters : 0;
+    uint32_t granted = voters;
     uint32_t refused = 0;
     for (uint32_t i = 0; i < raft->peer_count; i++) {
         const struct raft_peer *peer = &raft->peer[i];
@@ -235,15 +274,15 @@ void raft_count_votes(struct cg_raft *raft) {
             continue;
         }
         voters++;
+        voted += peer->voted;
         granted += peer->answered && peer->granted;
         refused += peer->answered && !peer->granted;
     }
-    if (2 * granted > voters) {
-        if (pre) {
-            raft_campaign(raft, false);
-        } else if (!raft->append_due && log_terms_room(&raft->log, raft->term)) {
-            become_leader(raft);
-        }
+    if (raft->campaigning && 2 * voted > voters && !raft->append_due &&
+        log_terms_room(&raft->log, raft->term)) {
+        become_leader(raft);
+    } else if (pre && 2 * granted > voters) {
+        raft_campaign(raft, false);
     } else if (2 * refused >= voters) {
         raft_become_follower(raft, raft->term, 0);
     }
@@ -252,13 +291,15 @@ void raft_count_votes(struct cg_raft *raft) {
 void raft_receive_vote_reply(struct cg_raft *raft, const struct cg_raft_message *message) {
     struct raft_peer *peer = raft_peer(raft, message->from);
     bool pre = raft->role == CG_RAFT_PRE_CANDIDATE;
-    uint64_t term = pre && message->granted ? raft->term + 1 : raft->term;
-    if (peer == NULL || message->pre_vote != pre || message->term != term ||
-        (!pre && raft->role != CG_RAFT_CANDIDATE)) {
+    uint64_t term = message->pre_vote && message->granted ? raft->term + 1 : raft->term;
+    if (peer == NULL || message->term != term || !(message->pre_vote ? pre : raft->campaigning)) {
         return;
     }
-    peer->answered = true;
-    peer->granted = message->granted;
+    if (message->pre_vote == pre) {
+        peer->answered = true;
+        peer->granted = message->granted;
+    }
+    peer->voted = peer->voted || (message->granted && !message->pre_vote);
     raft_count_votes(raft);
 }
 
@@ -279,7 +320,7 @@ static void reply_vote(struct cg_raft *raft, const struct cg_raft_message *messa
 
 // A pre-vote changes neither term nor vote, and granting it promises nothing.
 static void receive_pre_vote(struct cg_raft *raft, const struct cg_raft_message *message) {
-    if (raft_leader_alive(raft)) {
+    if (raft_leader_alive(raft) || raft_writes_vote(raft) || awaits_votes(raft)) {
         return;
     }
     bool complete = up_to_date(raft, message);

@@ -40,7 +40,11 @@ static void note_entries(struct cg_raft *raft, uint64_t ticket, uint64_t index) 
 void cg_raft_durable(struct cg_raft *raft, uint64_t now_ns, uint64_t ticket, uint64_t index) {
     assert(ticket <= raft->ticket && ticket >= raft->durable_ticket);
     raft->now_ns = now_ns;
+    bool wrote_vote = raft_writes_vote(raft);
     raft->durable_ticket = ticket;
+    if (wrote_vote && raft_state_durable(raft)) {
+        raft_vote_written(raft);
+    }
     note_entries(raft, ticket, index);
     if (raft->role == CG_RAFT_LEADER) {
         raft_advance_commit(raft);

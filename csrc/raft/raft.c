@@ -163,7 +163,7 @@ uint64_t cg_raft_deadline(const struct cg_raft *raft) {
         return UINT64_MAX;
     }
     if (raft->role != CG_RAFT_LEADER) {
-        return raft_may_lead(raft) ? raft->election_ns : UINT64_MAX;
+        return raft_may_lead(raft) && !raft_writes_vote(raft) ? raft->election_ns : UINT64_MAX;
     }
     if (raft->transferee != 0 && raft->transfer_deadline_ns < raft->heartbeat_ns) {
         return raft->transfer_deadline_ns;

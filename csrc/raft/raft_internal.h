@@ -30,8 +30,9 @@ struct raft_peer {
 
     // As candidate
     bool ask_vote; // a vote request is due
-    bool answered;
+    bool answered; // the latest request, for a vote or a pre-vote
     bool granted;
+    bool voted; // for this server, in its last campaign
 
     // As leader
     enum raft_peer_state state;
@@ -110,6 +111,11 @@ struct cg_raft {
     bool quiet;
     bool forced; // the campaign was caused by TIMEOUT_NOW
 
+    // Candidate
+    bool campaigning;      // votes of this term count, even during the pre-vote for the next
+    uint64_t campaign_ns;  // when the campaign began
+    uint64_t votes_due_ns; // voters with disks as slow as this server's answer until then
+
     // Follower: what to report to the leader
     uint64_t verified; // our log matches the leader's up to this index
     uint64_t acked;
@@ -153,6 +159,12 @@ static inline bool raft_state_durable(const struct cg_raft *raft) {
     return !raft->state_dirty && raft->durable_ticket >= raft->state_ticket;
 }
 
+// Returns true while a vote for this server or another waits for the disk.
+static inline bool raft_writes_vote(const struct cg_raft *raft) {
+    return !raft_state_durable(raft) &&
+           (raft->role == CG_RAFT_CANDIDATE || (raft->vote_reply_due && raft->vote_reply_granted));
+}
+
 // raft.c
 uint64_t raft_random(struct cg_raft *raft);
 void raft_check(const struct cg_raft *raft); // asserts the invariants
@@ -167,6 +179,7 @@ bool raft_leader_alive(const struct cg_raft *raft);
 void raft_campaign(struct cg_raft *raft, bool forced);
 void raft_receive_vote(struct cg_raft *raft, const struct cg_raft_message *message);
 void raft_receive_vote_reply(struct cg_raft *raft, const struct cg_raft_message *message);
+void raft_vote_written(struct cg_raft *raft);
 void raft_count_votes(struct cg_raft *raft);
 void raft_fill_vote(const struct cg_raft *raft, struct cg_raft_message *message);
 

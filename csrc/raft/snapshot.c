@@ -54,6 +54,7 @@ int cg_raft_snapshot_installed(struct cg_raft *raft, uint64_t now_ns, uint64_t i
         return -EINVAL;
     }
     raft->now_ns = now_ns;
+    raft->campaigning = false; // the votes were for another log
     struct log_terms *log = &raft->log;
     if (index <= log->last_index && log_terms_at(log, index) == term) {
         log_terms_compact(log, index); // the log continues the snapshot, so it is kept [5.3]

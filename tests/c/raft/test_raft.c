@@ -188,6 +188,140 @@ static void split_votes_are_soon_asked_for_again(void **state) {
     trio_destroy(&trio);
 }
 
+static uint64_t leader_among(uint64_t first, uint64_t last) {
+    for (uint64_t id = first; id <= last; id++) {
+        if (trio_status(&trio, id).role == CG_RAFT_LEADER) {
+            return id;
+        }
+    }
+    return 0;
+}
+
+static uint64_t seed;
+
+static void seeded(struct cg_raft_options *options) {
+    options->seed += 16 * seed;
+}
+
+// Times of a write, in election timeouts. A time of 0 is an instant disk.
+static void elect_on_disks(const uint64_t timeouts[3], bool one_is_down) {
+    trio_init(&trio, seeded);
+    trio_node(&trio, 3)->cut = one_is_down;
+    uint64_t slowest_ms = 0;
+    for (uint64_t id = 1; id <= 3; id++) {
+        uint64_t write_ns = timeouts[id - 1] * TRIO_TIMEOUT;
+        trio_node(&trio, id)->write_ns = write_ns;
+        slowest_ms = write_ns / TRIO_MS > slowest_ms ? write_ns / TRIO_MS : slowest_ms;
+    }
+    // Two votes and the no-op, one after the other. A split vote may come first.
+    trio_run(&trio, (one_is_down ? 8 : 4) * slowest_ms + 3 * TRIO_TIMEOUT / TRIO_MS);
+    uint64_t leader = leader_among(1, 3);
+    assert_int_not_equal(leader, 0);
+    struct cg_raft_status status = trio_status(&trio, leader);
+    assert_true(status.commit_index > 0);
+    trio_run(&trio, 3 * slowest_ms);
+    assert_int_equal(leader_among(1, 3), leader);
+    assert_int_equal(trio_status(&trio, leader).term, status.term);
+    trio_destroy(&trio);
+}
+
+static void slow_disks_elect_a_leader_that_stays(void **state) {
+    (void)state;
+    static const uint64_t disks[][3] = {{7, 7, 7}, {2, 2, 2}, {20, 20, 20}, {4, 7, 10},
+                                        {0, 7, 7}, {0, 7, 0}, {1, 14, 14}};
+    for (seed = 0; seed < 10; seed++) {
+        for (size_t i = 0; i < sizeof(disks) / sizeof(disks[0]); i++) {
+            elect_on_disks(disks[i], false);
+            elect_on_disks(disks[i], true);
+        }
+    }
+}
+
+static void only_voter_leads_on_a_slow_disk(void **state) {
+    (void)state;
+    trio_init(&trio, NULL);
+    trio_node(&trio, 1)->cut = true;
+    trio_node(&trio, 1)->write_ns = 7 * TRIO_TIMEOUT;
+    trio.now += TRIO_TIMEOUT;
+    assert_int_equal(cg_raft_change(trio_node(&trio, 1)->raft, trio.now, CG_RAFT_FORCE, 1), 0);
+    trio_drain(&trio, 1);
+    trio_run(&trio, 15 * TRIO_TIMEOUT / TRIO_MS);
+    assert_int_equal(trio_status(&trio, 1).role, CG_RAFT_LEADER);
+    trio_destroy(&trio);
+}
+
+// Makes server 1 a candidate whose vote is not durable.
+static void campaign_on_held_disk(void) {
+    trio_init(&trio, NULL);
+    trio_node(&trio, 1)->held = true;
+    trio.now += 2 * TRIO_TIMEOUT;
+    cg_raft_tick(trio_node(&trio, 1)->raft, trio.now);
+    trio_drain(&trio, 1);
+    trio_settle(&trio);
+    assert_int_equal(trio_status(&trio, 1).role, CG_RAFT_CANDIDATE);
+}
+
+static void candidate_whose_disk_hangs_delays_and_deposes_nobody(void **state) {
+    (void)state;
+    campaign_on_held_disk();
+    trio_run(&trio, TRIO_TIMEOUT / TRIO_MS);
+    uint64_t leader = leader_among(2, 3);
+    assert_int_not_equal(leader, 0);
+    uint64_t term = trio_status(&trio, leader).term;
+    trio_run(&trio, 1000);
+    trio_release(&trio, 1);
+    trio_run(&trio, 1000);
+    assert_int_equal(trio_status(&trio, 1).leader, leader);
+    assert_int_equal(trio_status(&trio, 1).term, term);
+    trio_destroy(&trio);
+}
+
+static void slow_candidate_repeats_its_lost_requests(void **state) {
+    (void)state;
+    campaign_on_held_disk();
+    trio_node(&trio, 1)->cut = true;
+    trio_node(&trio, 3)->cut = true;
+    trio_run(&trio, 1000);
+    trio_release(&trio, 1);
+    trio_node(&trio, 1)->cut = false;
+    trio_run(&trio, 2 * TRIO_TIMEOUT / TRIO_MS);
+    assert_int_equal(trio_status(&trio, 1).role, CG_RAFT_LEADER);
+    assert_int_equal(trio_status(&trio, 1).term, 1);
+    trio_destroy(&trio);
+}
+
+static void split_vote_is_repeated_in_bounded_time_after_a_long_hang(void **state) {
+    (void)state;
+    campaign_on_held_disk();
+    trio_node(&trio, 1)->cut = true;
+    trio_node(&trio, 2)->held = true;
+    cg_raft_tick(trio_node(&trio, 2)->raft, trio.now);
+    trio_drain(&trio, 2);
+    trio_settle(&trio);
+    assert_int_equal(trio_status(&trio, 2).role, CG_RAFT_CANDIDATE);
+    trio_node(&trio, 1)->cut = false;
+    trio_node(&trio, 3)->cut = true;
+    trio.now += 1000 * TRIO_TIMEOUT;
+    trio_release(&trio, 1);
+    trio_release(&trio, 2);
+    trio_run(&trio, 35 * TRIO_TIMEOUT / TRIO_MS);
+    assert_int_not_equal(leader_among(1, 2), 0);
+    trio_destroy(&trio);
+}
+
+static void late_vote_does_not_restore_a_leader_that_stepped_down(void **state) {
+    (void)state;
+    elected(1);
+    trio_node(&trio, 1)->cut = true;
+    trio_run(&trio, 5 * TRIO_TIMEOUT / TRIO_MS);
+    assert_int_equal(trio_status(&trio, 1).role, CG_RAFT_PRE_CANDIDATE);
+    const struct cg_raft_message vote = {
+        .type = CG_RAFT_VOTE_REPLY, .from = 2, .to = 1, .term = 1, .granted = true};
+    assert_int_equal(trio_receive(&trio, &vote), 0);
+    assert_int_equal(trio_status(&trio, 1).role, CG_RAFT_PRE_CANDIDATE);
+    trio_destroy(&trio);
+}
+
 static void waits_with_three(struct cg_raft_options *options) {
     options->apply_lag_max = 2;
 }
@@ -928,6 +1062,12 @@ int main(void) {
         cmocka_unit_test(pre_votes_without_an_answer_are_repeated_soon_and_then_rarely),
         cmocka_unit_test(whoever_is_asked_by_one_that_lacks_entries_campaigns),
         cmocka_unit_test(split_votes_are_soon_asked_for_again),
+        cmocka_unit_test(slow_disks_elect_a_leader_that_stays),
+        cmocka_unit_test(only_voter_leads_on_a_slow_disk),
+        cmocka_unit_test(candidate_whose_disk_hangs_delays_and_deposes_nobody),
+        cmocka_unit_test(slow_candidate_repeats_its_lost_requests),
+        cmocka_unit_test(split_vote_is_repeated_in_bounded_time_after_a_long_hang),
+        cmocka_unit_test(late_vote_does_not_restore_a_leader_that_stepped_down),
         cmocka_unit_test(whoever_has_much_to_apply_lets_others_lead),
         cmocka_unit_test(reluctant_server_leads_only_if_no_other_can),
         cmocka_unit_test(entries_are_not_repeated_to_a_follower_whose_disk_hangs),

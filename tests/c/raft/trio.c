@@ -102,7 +102,7 @@ void trio_destroy(struct trio *trio) {
 }
 
 static void persisted(struct trio *trio, struct trio_node *node, uint64_t ticket, uint64_t index) {
-    if (node->held) {
+    if (node->held || node->write_ns != 0) {
         assert(node->held_count < TRIO_FLIGHT);
         node->held_ticket[node->held_count] = ticket;
         node->held_index[node->held_count++] = index;
@@ -216,10 +216,26 @@ void trio_settle(struct trio *trio) {
     }
 }
 
+static void write_slowly(struct trio *trio, uint64_t id) {
+    struct trio_node *node = trio_node(trio, id);
+    for (; node->writing > 0 && trio->now >= node->written_at; node->writing--) {
+        cg_raft_durable(node->raft, trio->now, node->held_ticket[0], node->held_index[0]);
+        size_t rest = --node->held_count * sizeof(uint64_t);
+        memmove(node->held_ticket, node->held_ticket + 1, rest);
+        memmove(node->held_index, node->held_index + 1, rest);
+        trio_drain(trio, id);
+    }
+    if (node->writing == 0 && node->write_ns != 0) {
+        node->writing = node->held_count;
+        node->written_at = trio->now + node->write_ns;
+    }
+}
+
 void trio_run(struct trio *trio, uint64_t ms) {
     while (ms-- > 0) {
         trio->now += TRIO_MS;
         for (uint64_t id = 1; id <= TRIO_NODES; id++) {
+            write_slowly(trio, id);
             cg_raft_tick(trio_node(trio, id)->raft, trio->now);
             trio_drain(trio, id);
         }

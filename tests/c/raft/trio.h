@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
 // A few raft cores, a log for each, and a network that does what the test says. Disks are instant
-// unless held.
+// unless held or slow.
 #ifndef CG_TESTS_TRIO_H
 #define CG_TESTS_TRIO_H
 
@@ -27,6 +27,10 @@ struct trio_node {
     bool late; // applies nothing
     uint64_t held_ticket[TRIO_FLIGHT], held_index[TRIO_FLIGHT];
     uint32_t held_count;
+    // In trio_run, a write takes so long, and what comes meanwhile waits for the next one.
+    uint64_t write_ns;
+    uint64_t written_at;
+    uint32_t writing;                // the first so many of the held tickets
     struct trio_entry log[TRIO_LOG]; // by index
     uint64_t term, vote;             // what its disk was told last
     uint64_t commit;
