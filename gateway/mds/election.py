@@ -318,7 +318,7 @@ class EtcdElection:
                         await asyncio.sleep(FULL_PAUSE_S)
                 elif known:
                     await self._client.compact(known)
-                    await self._client.tidy(UNUSED_MAX)
+                    await self._client.tidy(UNUSED_MAX, may_pause=False)
                 known = await self._client.revision(self._keys.batch)
             except CopygateError as error:
                 log.warning("cannot compact the etcd history: %s", error)

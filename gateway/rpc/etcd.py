@@ -38,6 +38,7 @@ PAGE_S = 60.0
 NO_SPACE = 1
 """The alarm."""
 DEFRAGMENT = "Maintenance/Defragment"
+MOVE_LEADER = "Maintenance/MoveLeader"
 _REFUSED = {
     grpc.StatusCode.INVALID_ARGUMENT,
     grpc.StatusCode.FAILED_PRECONDITION,
@@ -206,13 +207,20 @@ class EtcdClient:
             return {url: found or f"refuses writes: {reason}" for url, found in problems.items()}
         return problems
 
-    async def tidy(self, unused_bytes: int) -> None:
+    async def tidy(self, unused_bytes: int, *, may_pause: bool = True) -> None:
         """Gives space back to the disks of members that have more than that which they do not use,
-        one after the other; then etcd takes records again if it had run out of space."""
+        one after the other; then etcd takes records again if it had run out of space.
+
+        A leader renews no lease meanwhile, so it first passes its leadership on. If no member can
+        take that, the leader is left out unless ``may_pause``.
+        """
         for member in self._members.usable:
             try:
                 status = await member.ask(STATUS, et.StatusRequest(), et.StatusResponse)
-                if status.db_size - status.db_size_in_use > unused_bytes:
+                if status.db_size - status.db_size_in_use <= unused_bytes:
+                    continue
+                follows = status.leader != status.header.member_id
+                if follows or await self._pass_leadership(member) or may_pause:
                     request = et.DefragmentRequest()
                     await member.ask(DEFRAGMENT, request, et.DefragmentResponse, 10 * LONG_S)
             except grpc.aio.AioRpcError as error:
@@ -224,6 +232,17 @@ class EtcdClient:
                     action=et.AlarmRequest.DEACTIVATE, member_id=alarm.member_id, alarm=alarm.alarm
                 )
                 await self._call("Maintenance/Alarm", lift, et.AlarmResponse)
+
+    async def _pass_leadership(self, leader: Member) -> bool:
+        """Only to a member that answers, because a leader takes no writes while it tries."""
+        for other in self._members.usable:
+            with contextlib.suppress(grpc.aio.AioRpcError):
+                status = await other.ask(STATUS, et.StatusRequest(), et.StatusResponse, TRY_S)
+                if status.leader != status.header.member_id:
+                    request = et.MemberRequest(id=status.header.member_id)
+                    await leader.ask(MOVE_LEADER, request, et.MemberChangeResponse)
+                    return True
+        return False
 
     async def _call[M: Message](
         self,

@@ -12,7 +12,8 @@ from support.waiting import eventually
 
 from gateway.errors import ConfigError, UnavailableError
 from gateway.proto import etcd_pb2 as et
-from gateway.rpc.etcd import CompactedError, EtcdClient, EtcdConfig
+from gateway.rpc.etcd import DEFRAGMENT, CompactedError, EtcdClient, EtcdConfig
+from gateway.rpc.etcd_member import STATUS, Member
 
 
 def put(key, value=b""):
@@ -133,6 +134,45 @@ async def test_history_that_is_gone_is_told(etcd):
     with pytest.raises(CompactedError):
         async for _ in client.watch(b"h", first):
             pass
+    await client.close()
+
+
+@pytest.fixture
+def defragmented(monkeypatch):
+    """Whether each member that is defragmented leads at that moment."""
+    found, ask = [], Member.ask
+
+    async def observed(member, method, *arguments):
+        if method == DEFRAGMENT:
+            status = await ask(member, STATUS, et.StatusRequest(), et.StatusResponse)
+            found.append(status.leader == status.header.member_id)
+        return await ask(member, method, *arguments)
+
+    monkeypatch.setattr(Member, "ask", observed)
+    return found
+
+
+async def test_leader_passes_its_leadership_on_before_it_is_defragmented(tmp_path, defragmented):
+    etcd = Etcd(tmp_path, 3)
+    client = EtcdClient(EtcdConfig(etcd.endpoints))
+    try:
+        etcd.start()
+        await client.tidy(-1)
+        assert defragmented == [False] * 3
+        etcd.members[min({0, 1} - {etcd.leader()})].kill()
+        await client.tidy(-1)
+        assert defragmented == [False] * 5
+    finally:
+        await client.close()
+        etcd.stop()
+
+
+async def test_only_member_is_defragmented_only_if_it_may_pause(etcd, defragmented):
+    client = EtcdClient(EtcdConfig(etcd.endpoints))
+    await client.tidy(-1, may_pause=False)
+    assert defragmented == []
+    await client.tidy(-1)
+    assert defragmented == [True]
     await client.close()
 
 
