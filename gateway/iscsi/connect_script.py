@@ -195,6 +195,23 @@ Set-Service -Name MSiSCSI -StartupType Automatic
 Start-Service -Name MSiSCSI
 """
 
+_WINDOWS_REMOVE_PERIOD = r"""
+# MPIO has its own timer: it removes a disk that has had no path for PDORemovePeriod.
+function Set-RemovePeriod {
+    $mpio = Get-ItemProperty -Path 'HKLM:\SYSTEM\CurrentControlSet\Services\mpio\Parameters'
+    $seconds = [long]$mpio.PDORemovePeriod
+    if ($seconds -ge 0 -and $seconds -lt 180) {
+        $timers = @{ NewPDORemovePeriod = 180 }
+        # Otherwise MPIO would retry a failed path only after twice the new period.
+        if (-not $mpio.UseCustomPathRecoveryInterval) {
+            $timers += @{ CustomPathRecovery = 'Enabled'; NewPathRecoveryInterval = 40 }
+        }
+        Set-MPIOSetting @timers | Out-Null
+        Write-Warning 'Raised PDORemovePeriod to 180 seconds. Restart Windows to apply it.'
+    }
+}
+"""
+
 _WINDOWS_MPIO = """
 # Without MPIO, each path would appear as a separate disk.
 if (-not (Get-Command -Name Get-WindowsFeature -ErrorAction SilentlyContinue)) {
@@ -204,6 +221,8 @@ if (-not (Get-WindowsFeature -Name Multipath-IO).Installed) {
     throw 'Run "Install-WindowsFeature -Name Multipath-IO", restart, and run this script again.'
 }
 if (-not (Get-MSDSMSupportedHW | Where-Object { $_.VendorId -like 'COPYGATE*' })) {
+    # MPIO also claims the disks that this host already has, such as those at a floating address.
+    if (Get-Disk | Where-Object { $_.FriendlyName -like 'COPYGATE*' }) { Set-RemovePeriod }
     New-MSDSMSupportedHW -VendorId COPYGATE -ProductId VOLUME | Out-Null
     Update-MPIOClaimedHW -Confirm:$false | Out-Null
 }
@@ -224,6 +243,12 @@ foreach ($key in $keys) {
         Set-ItemProperty -LiteralPath $key.PSPath -Name MaxRequestHoldTime -Value 180
         Write-Warning 'Raised MaxRequestHoldTime to 180 seconds. Restart Windows to apply it.'
     }
+}
+# MPIO also claims a disk with one path, if it is set to claim Copygate's or all iSCSI disks.
+if (Get-Command -Name Get-MSDSMSupportedHW -ErrorAction SilentlyContinue) {
+    $claims = Get-MSDSMSupportedHW -ErrorAction SilentlyContinue |
+        Where-Object { $_.VendorId -like 'COPYGATE*' -or $_.ProductId -like 'iSCSIBusType*' }
+    if ($claims) { Set-RemovePeriod }
 }
 """
 
@@ -319,6 +344,8 @@ def windows_script(connection: Connection) -> str:
     values = {"target": connection.iqn, "serial": connection.serial}
     values["allowed"] = " ".join(connection.acl)
     sections = [_WINDOWS_START]
+    if connection.multipath or connection.floating:
+        sections.append(_WINDOWS_REMOVE_PERIOD)
     if connection.multipath:
         sections.append(_WINDOWS_MPIO)
     if connection.floating:

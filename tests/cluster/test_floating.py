@@ -10,9 +10,11 @@ import itertools
 import json
 import logging
 import os
+import re
 import signal
 import socket
 from asyncio import to_thread
+from dataclasses import replace
 from functools import partial
 
 import pytest
@@ -49,7 +51,7 @@ from support.windows.disk import SECTOR, Disk, ReservationConflictError
 from support.windows.mpio import NoPathError
 from support.windows.session import Command, Session
 from support.windows.single_path import SinglePath
-from support.windows.timers import Timers
+from support.windows.timers import WITH_TCP_LIMIT, Timers
 from support.windows.workload import Workload
 
 pytestmark = [
@@ -185,6 +187,38 @@ async def test_windows_without_mpio_holds_requests_for_its_own_time(site, volume
         await eventually(lambda: hasty.multipath.sessions[0].logins > 1, "a new login")
         with pytest.raises(NoPathError, match="MaxRequestHoldTime"):
             await hasty.disk.read(0, SECTOR)
+
+
+async def test_disk_that_mpio_has_claimed_outlasts_all_gateways_with_the_timer_of_the_script(
+    site, volume, target
+):
+    words = "iscsi", "connect-script", volume, "--for", "windows"
+    script = site.copygate(*words).stdout
+    [hold_s] = re.findall(r"MaxRequestHoldTime -Value (\d+)", script)
+    [remove_s] = re.findall(r"NewPDORemovePeriod = (\d+)", script)
+    held = replace(WITH_TCP_LIMIT, request_hold_s=int(hold_s))
+    lost = Node(1, [portal()], target, held, claimed=True)
+    kept = Node(2, [portal()], target, replace(held, remove_disk_s=int(remove_s)), claimed=True)
+    async with lost.multipath.running(), kept.multipath.running():
+        await kept.register()
+        assert await kept.reserve()
+        await _restart_holder(site, volume)
+        await kept.disk.write(0, DATA)
+        assert await lost.disk.read(0, SECTOR) == DATA
+
+        for machine in GATEWAYS:
+            await to_thread(site.daemons[machine]["iscsi"].stop)
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(kept.disk.write(SECTOR, DATA))
+            with pytest.raises(NoPathError, match="PDORemovePeriod"):
+                await lost.disk.read(0, SECTOR)
+            for wait in [await to_thread(site.boot, machine) for machine in GATEWAYS]:
+                await to_thread(wait)
+        assert await kept.disk.read(0, 2 * SECTOR) == 2 * DATA
+        assert await kept.holder() == kept.key
+        await eventually(lost.multipath.usable, "the path's return")
+        with pytest.raises(NoPathError, match="PDORemovePeriod"):
+            await lost.disk.read(0, SECTOR)
 
 
 # Logins and roles

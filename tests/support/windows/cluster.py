@@ -16,7 +16,7 @@ from support.waiting import eventually
 from support.windows.disk import Disk, DiskError, ReservationConflictError
 from support.windows.mpio import Multipath, NoPathError
 from support.windows.session import Command, Session
-from support.windows.single_path import SinglePath
+from support.windows.single_path import ClaimedPath, SinglePath
 from support.windows.timers import Timers
 
 log = logging.getLogger(__name__)
@@ -25,16 +25,27 @@ _TYPE = scsi.WRITE_EXCLUSIVE_RO
 
 
 class Node:
-    """One Windows machine with a session to each portal. Without MPIO it has one portal."""
+    """One Windows machine with a session to each portal. Without MPIO it has one portal.
+
+    `claimed` is for MPIO with the one portal of a floating address.
+    """
 
     def __init__(
-        self, number: int, portals: Sequence[str], target: str, timers: Timers, *, mpio: bool = True
+        self,
+        number: int,
+        portals: Sequence[str],
+        target: str,
+        timers: Timers,
+        *,
+        mpio: bool = True,
+        claimed: bool = False,
     ) -> None:
         self.number = number
         self.key = 0x7A00_0000_0000_0000 + number
         name = f"iqn.1991-05.com.microsoft:node{number}"
         sessions = [Session(portal, target, name, n, timers) for n, portal in enumerate(portals)]
-        self.multipath = Multipath(sessions, timers) if mpio else SinglePath(*sessions)
+        kind = ClaimedPath if claimed else Multipath
+        self.multipath = kind(sessions, timers) if mpio else SinglePath(*sessions)
         self.disk = Disk(self.multipath, timers)
         self.defences = 0
         self.failed_commands = 0  # reservation commands that had to be repeated

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Windows without MPIO, as on its desktop editions: the class driver uses one session directly.
+"""A disk with one path, without MPIO and with it.
 
-Nothing reads or sets port groups, and nothing registers a key again after a login.
+Without MPIO, as on the desktop editions, the class driver uses one session directly. Nothing reads
+or sets port groups, and nothing registers a key again after a login.
 """
 
 import asyncio
@@ -11,7 +12,7 @@ from collections.abc import AsyncIterator
 from support import scsi
 from support.libiscsi import Answer
 from support.waiting import eventually
-from support.windows.mpio import NoPathError
+from support.windows.mpio import Multipath, NoPathError, Path
 from support.windows.session import Command, PathLostError, Session
 
 _ALUA_REFUSALS = (0x040A, 0x040B, 0x040C)
@@ -49,3 +50,27 @@ class SinglePath:
                     )
                 return answer
         raise NoPathError("MaxRequestHoldTime expired")
+
+
+class ClaimedPath(Multipath):
+    """MPIO has claimed the disk, so it lasts for LinkDownTime and then PDORemovePeriod.
+
+    The period also runs while the disk is idle, and a removed disk stays removed.
+    """
+
+    _is_removed = False
+
+    async def execute(self, command: Command) -> Answer:
+        if self._is_removed:
+            raise NoPathError("PDORemovePeriod expired")
+        return await super().execute(command)
+
+    def _fail(self, path: Path, *, during_io: bool) -> None:
+        super()._fail(path, during_io=during_io)
+        self._spawn(self._await_path())
+
+    async def _await_path(self) -> None:
+        try:
+            await self._select_path()
+        except NoPathError:
+            self._is_removed = True

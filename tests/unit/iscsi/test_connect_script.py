@@ -187,6 +187,14 @@ def test_windows_script_has_only_the_steps_that_the_export_needs(connection, exp
     assert set(re.findall(steps, windows_script(connection))) == expected
 
 
+def test_windows_script_raises_the_timer_of_mpio_whichever_export_is_connected_first():
+    assert "PDORemovePeriod" not in windows_script(PLAIN)
+    for connection, then in ((FLOATING, "Connect-IscsiTarget"), (EVERYTHING, "New-MSDSM")):
+        script = windows_script(connection)
+        steps = "NewPDORemovePeriod = 180", "{ Set-RemovePeriod }", then
+        assert sorted(steps, key=script.index) == list(steps)
+
+
 def test_windows_script_authenticates_discovery_only_if_required():
     assignment = "$discovery[$key] = $login[$key]"
     assert assignment not in windows_script(CHAP)
