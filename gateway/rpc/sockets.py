@@ -85,15 +85,16 @@ def for_this_user() -> Iterator[None]:
         os.umask(old)
 
 
-def accepts(endpoint: Endpoint, timeout_s: float = 1.0) -> bool:
-    """Whether somebody listens there."""
+def accepts(endpoint: Endpoint, timeout_s: float = 1.0, *, source: str = "") -> bool:
+    """Whether somebody listens there. A TCP connection comes from the IP address `source`."""
     try:
         if endpoint.is_unix:
             with socket.socket(socket.AF_UNIX) as probe:
                 probe.settimeout(timeout_s)
                 probe.connect(endpoint.path)
         else:
-            socket.create_connection((endpoint.host, endpoint.port), timeout_s).close()
+            own = (source, 0) if source else None
+            socket.create_connection((endpoint.host, endpoint.port), timeout_s, own).close()
     except OSError:
         return False
     return True

@@ -216,6 +216,8 @@ class Actions:
             first_start = f"ETCD_INITIAL_CLUSTER={patiently(lambda: etcd.admit(own, cluster))}\n"
         else:
             first_start = "ETCD_INITIAL_CLUSTER_STATE=new\n"
+        if not filestat.exists(state.STORES["etcd"]):  # a new member needs no check
+            state.VOTE.touch(0o600)
         ETCD_BOOTSTRAP.write_text(first_start)
         systemd.systemctl("enable", "--now", layout.ETCD)
         patiently(lambda: etcd.probe(own))

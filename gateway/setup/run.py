@@ -39,6 +39,7 @@ from gateway.setup.actions import (
     patiently,
 )
 from gateway.setup.checks import if_lost
+from gateway.setup.etcd import vote
 from gateway.setup.model import SERVERS, Machine, Request
 from gateway.setup.observe import observe
 from gateway.setup.old_servers import plan as old_servers
@@ -305,6 +306,9 @@ def follow() -> None:
                     _converge(_planner(Request(repairs=False)), Actions(log.info), _refuse)
                     _converge(restart.deferred_steps, Actions(log.info), _refuse)
                 _renew_admin(local)
+                if vote.steps():
+                    with _locked():
+                        _converge(vote.steps, Actions(log.info), _refuse)
                 due_s = time.monotonic() + (
                     3 * FOLLOW_S if restart_actions.is_deferred() else RECHECK_S
                 )

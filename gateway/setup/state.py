@@ -30,6 +30,8 @@ DIRECTORY = Path("/var/lib/copygate-setup")
 MACHINE, APPLIED, CLUSTER, SEEDS = "machine.json", "applied.json", "cluster.json", "joined.json"
 ENROLLED = "enrolled"
 """Exists if the token has created the machine's own identity, which a refusal must delete."""
+VOTE = DIRECTORY / "etcd-vote"
+"""Empty if etcd lists this server's member truly, or else the ID of the member to replace."""
 GAVE_UP = "gave-up"
 """In a chunkserver's directory, for Place.gave_up."""
 IDENTITIES = {

@@ -163,7 +163,13 @@ def test_machine_that_has_lost_its_address_moves_in_a_degraded_cluster():
     assert moving(replace(THIRD, has_address=False), status(3, down=[3]))
 
 
+def test_server_that_is_down_does_not_count_against_the_address():
+    first = THIRD.remote.cluster.servers[:1]
+    assert moving(replace(FOURTH, has_address=False), status(4, down=[1]), silent=first)
+
+
 MOVE_REFUSALS = {
+    "node1 cannot reach": lambda: moving(THIRD, status(3), silent=THIRD.remote.cluster.servers[:1]),
     "not an address": lambda: moving(THIRD, None, is_usable=False),
     "address of node1": lambda: moving(THIRD, status(3), "10.0.0.1"),
     "address of node4": lambda: moving(THIRD, status(4), "10.0.0.4"),

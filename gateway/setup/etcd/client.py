@@ -97,9 +97,9 @@ def promote(server: Server, through: Sequence[Server]) -> None:
             call(through, "Cluster/MemberPromote", request, et.MemberChangeResponse)
 
 
-def probe(server: Server) -> None:
+def probe(server: Server) -> et.StatusResponse:
     """Checks that a member answers and has a leader."""
-    call([server], STATUS, et.StatusRequest(), et.StatusResponse)
+    return call([server], STATUS, et.StatusRequest(), et.StatusResponse)
 
 
 def list_members(through: Sequence[Server]) -> list[et.Member]:

@@ -22,12 +22,12 @@ def find(server: Server, through: Sequence[Server]) -> et.Member | None:
 def isolate(own: Server, cluster: Cluster) -> None:
     """Removes all other members, also unknown ones. This one keeps every committed change."""
     member = _require(own, [own])
-    _make_leader(member, cluster.servers)
+    make_leader(member, cluster.servers)
     running = {one.member for one in cluster.servers if _answers(one)}
     # Those that are down first, or the rest would lack a majority.
     for other in sorted(etcd.list_members([own]), key=lambda one: one.name in running):
         if other.id != member.id:
-            _remove(other, [own])
+            remove(other, [own])
 
 
 def _answers(server: Server) -> bool:
@@ -43,15 +43,26 @@ def leave(own: Server, others: Sequence[Server]) -> None:
     if (member := find(own, others)) is None:
         return
     if not member.is_learner:
-        _make_leader(_require(others[0], others), (*others, own))
-    _remove(member, others)
+        make_leader(_require(others[0], others), (*others, own))
+    remove(member, others)
 
 
-def set_address(own: Server, others: Sequence[Server]) -> None:
+def set_address(own: Server, others: Sequence[Server]) -> bool:
+    """Returns whether the member is a voter. Otherwise the caller must admit it again.
+
+    After an update, etcd would list a learner as a voter without giving it a vote (its issue
+    21694). So a learner is removed instead.
+    """
     through = (*others, own)
-    if list((member := _require(own, through)).peer_urls) != [own.peer_url]:
-        request = et.MemberUpdateRequest(id=member.id, peer_urls=[own.peer_url])
-        etcd.call(through, "Cluster/MemberUpdate", request, et.MemberChangeResponse)
+    if (member := find(own, through)) is None:
+        return False
+    if list(member.peer_urls) != [own.peer_url]:
+        if member.is_learner:
+            remove(member, others)
+        else:
+            request = et.MemberUpdateRequest(id=member.id, peer_urls=[own.peer_url])
+            etcd.call(through, "Cluster/MemberUpdate", request, et.MemberChangeResponse)
+    return not member.is_learner
 
 
 def _require(server: Server, through: Sequence[Server]) -> et.Member:
@@ -60,12 +71,12 @@ def _require(server: Server, through: Sequence[Server]) -> et.Member:
     return member
 
 
-def _make_leader(member: et.Member, servers: Sequence[Server]) -> None:
+def make_leader(member: et.Member, servers: Sequence[Server]) -> None:
     """Only the present leader accepts the call."""
     request = et.MemberRequest(id=member.id)
     etcd.call(servers, "Maintenance/MoveLeader", request, et.MemberChangeResponse)
 
 
-def _remove(member: et.Member, through: Sequence[Server]) -> None:
+def remove(member: et.Member, through: Sequence[Server]) -> None:
     request = et.MemberRequest(id=member.id)
     etcd.call(through, "Cluster/MemberRemove", request, et.MemberChangeResponse)

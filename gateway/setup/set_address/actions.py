@@ -9,12 +9,17 @@ from gateway.api.users import Users
 from gateway.errors import UnavailableError
 from gateway.health import health
 from gateway.health.status import Status
+from gateway.rpc.endpoint import Endpoint
+from gateway.rpc.resolve import family_of
+from gateway.rpc.sockets import accepts
 from gateway.security.identity import PEM_FILE
 from gateway.setup import addresses, observe, state
 from gateway.setup.actions import Actions, as_admin, patiently, session
+from gateway.setup.duty import PROBE_S
 from gateway.setup.etcd import client as etcd
 from gateway.setup.etcd import members as etcd_members
-from gateway.setup.model import Cluster, Machine, Server
+from gateway.setup.etcd import repair as etcd_repair
+from gateway.setup.model import ETCD_PORT, MDS_PORT, Cluster, Machine, Server
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,20 +28,31 @@ class Move:
     is_usable: bool = True
     busy_ports: frozenset[int] = frozenset()
     status: Status | None = None
+    silent: tuple[Server, ...] = ()
+    """The other servers that do not answer a connection from the address."""
 
 
-def observe_move(address: str, *, asks_cluster: bool) -> Move:
+def observe_move(address: str, machine: Machine, cluster: Cluster, *, asks_cluster: bool) -> Move:
     if not addresses.is_usable(address):
         return Move(address, is_usable=False)
     status = None
     with contextlib.suppress(UnavailableError), session("machine") as mds:
         status = health.status(mds) if asks_cluster else None
-    return Move(address, True, frozenset(observe.busy_ports(address)), status)
+    port = ETCD_PORT if cluster.has_own_etcd else MDS_PORT
+    silent = tuple(
+        one
+        for one in cluster.servers
+        if one.uid != machine.uid
+        and family_of(one.address) == family_of(address)  # or no connection can have both
+        and not accepts(Endpoint(one.address, port), PROBE_S, source=address)
+    )
+    return Move(address, True, frozenset(observe.busy_ports(address)), status, silent)
 
 
-def move_member(_actions: Actions, own: Server, cluster: Cluster) -> None:
+def move_member(actions: Actions, own: Server, cluster: Cluster) -> None:
     others = [one for one in cluster.servers if one != own]
-    patiently(lambda: etcd_members.set_address(own, others))
+    if not patiently(lambda: etcd_members.set_address(own, others)):
+        etcd_repair.readmit(actions, own, cluster)
     patiently(lambda: etcd.probe(own))
 
 

@@ -3,7 +3,7 @@
 
 from dataclasses import replace
 
-from gateway.errors import BusyError, ExistsError, NotFoundError
+from gateway.errors import BusyError, ConfigError, ExistsError, NotFoundError
 from gateway.rpc.endpoint import parse_endpoint, written
 from gateway.setup import addresses, checks, layout, services, state
 from gateway.setup.actions import Actions
@@ -32,7 +32,7 @@ def steps(address: str) -> list[Step]:
     # A single server that has lost its address cannot answer, so it is not waited for.
     asks = not is_alone or addresses.is_usable(machine.address)
     facts = observe(Request(), asks_cluster=asks)
-    move = actions.observe_move(address, asks_cluster=asks)
+    move = actions.observe_move(address, machine, Draft(facts, machine).cluster, asks_cluster=asks)
     return plan(facts, machine, move)
 
 
@@ -93,6 +93,8 @@ def _check(draft: Draft, move: Move) -> None:
     if move.address in owners:
         raise ExistsError(f"{move.address} is the address of {owners[move.address]}")
     if machine.pending and (draft.server is None or not draft.server.is_ready):
+        if move.address != machine.moves_to:
+            _check_reach(move)
         return  # the machine is half moved, and the cluster need not be ready
     if not machine.pending:
         ports = [*checks.SERVER_PORTS, *(disk.port for disk in machine.disks)]
@@ -105,6 +107,7 @@ def _check(draft: Draft, move: Move) -> None:
             )
     if _is_only_voter(draft):
         return
+    _check_reach(move)
     if status is None or draft.facts.remote is None:
         error = unreachable()
         error.hint = "start the other servers, or give them their old addresses until their turn"
@@ -113,6 +116,19 @@ def _check(draft: Draft, move: Move) -> None:
         raise BusyError(
             "the cluster is not ready, so restarting this machine's services could stop its IO",
             hint="see `copygate status`, and move one machine at a time",
+        )
+
+
+def _check_reach(move: Move) -> None:
+    """A server that is down says nothing about the address."""
+    if (status := move.status) is None:
+        return
+    down = {one.address for one in status.etcd if one.problem}
+    down |= {one.address for one in status.metadata_servers if one.state == "away"}
+    if names := [one.name for one in move.silent if down.isdisjoint((one.etcd_url, one.mds))]:
+        raise ConfigError(
+            f"{' and '.join(names)} cannot reach {move.address}",
+            hint="use an address that all servers reach, or correct their routes and firewalls",
         )
 
 
