@@ -214,13 +214,18 @@ class EtcdClient:
         A leader renews no lease meanwhile, so it first passes its leadership on. If no member can
         take that, the leader is left out unless ``may_pause``.
         """
+        pause_s = 0.0
         for member in self._members.usable:
+            # A client that the last member has kept waiting turns to this one, to renew its lease.
+            await asyncio.sleep(pause_s)
             try:
                 status = await member.ask(STATUS, et.StatusRequest(), et.StatusResponse)
                 if status.db_size - status.db_size_in_use <= unused_bytes:
                     continue
                 follows = status.leader != status.header.member_id
                 if follows or await self._pass_leadership(member) or may_pause:
+                    self.leave(member)
+                    pause_s = TRY_S
                     request = et.DefragmentRequest()
                     await member.ask(DEFRAGMENT, request, et.DefragmentResponse, 10 * LONG_S)
             except grpc.aio.AioRpcError as error:
