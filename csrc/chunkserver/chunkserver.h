@@ -196,6 +196,9 @@ void cg_chunkserver_hold_back(struct cg_chunkserver *server, uint64_t bytes);
 // The known bad blocks, at most `max`; returns how many were copied.
 uint32_t cg_chunkserver_bad_blocks(struct cg_chunkserver *server, struct cg_bad_block *out,
                                    uint32_t max);
+// The same for the chunks that differ from another replica.
+uint32_t cg_chunkserver_differences(struct cg_chunkserver *server, struct cg_difference *out,
+                                    uint32_t max);
 
 struct cg_chunkserver_stats {
     uint64_t reads, writes, others, overloads, errors;

@@ -266,6 +266,25 @@ uint32_t cg_chunkserver_bad_blocks(struct cg_chunkserver *server, struct cg_bad_
     return blocks.count;
 }
 
+struct differences {
+    struct cg_difference *out;
+    uint32_t max;
+    uint32_t count;
+};
+
+static void collect_differences(struct cg_host_call *call) {
+    struct differences *chunks = call->with;
+    chunks->count = cg_scrub_differences(call->server->store, chunks->out, chunks->max);
+    cg_host_finish(call);
+}
+
+uint32_t cg_chunkserver_differences(struct cg_chunkserver *server, struct cg_difference *out,
+                                    uint32_t max) {
+    struct differences chunks = {.out = out, .max = max};
+    cg_host_call(server, collect_differences, &chunks);
+    return chunks.count < max ? chunks.count : max;
+}
+
 static uint32_t count_leaders(struct cg_store *store) {
     uint32_t leaders = 0;
     for (uint32_t i = 0; i < cg_store_copyset_count(store); i++) {

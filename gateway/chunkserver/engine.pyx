@@ -25,6 +25,7 @@ from gateway.chunkserver.engine_api import (
     Change,
     Chunk,
     Copyset,
+    Difference,
     Member,
     Progress,
     Refusal,
@@ -167,6 +168,19 @@ cdef extern from "chunkserver/scrub/scrub.h" nogil:
         uint32_t omitted
         uint32_t bad_blocks
         bint bad_blocks_more
+        uint32_t differing
+        bint differing_more
+        uint32_t replaced
+        uint32_t uncompared
+
+    struct cg_difference:
+        uint64_t group
+        uint64_t chunk_id
+        uint64_t file_id
+        uint32_t first
+        uint32_t count
+        bint present
+        bint majority
 
 
 cdef extern from "chunkserver/chunks/bad_blocks.h" nogil:
@@ -358,6 +372,7 @@ cdef extern from "chunkserver/chunkserver.h" nogil:
     int cg_chunkserver_epochs(
         cg_chunkserver *server, uint32_t pool, uint32_t copyset, cg_epoch *out, uint32_t max)
     uint32_t cg_chunkserver_bad_blocks(cg_chunkserver *server, cg_bad_block *out, uint32_t max)
+    uint32_t cg_chunkserver_differences(cg_chunkserver *server, cg_difference *out, uint32_t max)
     char *cg_chunkserver_metrics(cg_chunkserver *server)
     void cg_chunkserver_stats_of "cg_chunkserver_stats"(
         cg_chunkserver *server, cg_chunkserver_stats_t *out)
@@ -989,6 +1004,10 @@ cdef class Chunkserver:
                 omitted=s.scrub.omitted,
                 bad_blocks=s.scrub.bad_blocks,
                 bad_blocks_more=s.scrub.bad_blocks_more,
+                differing=s.scrub.differing,
+                differing_more=s.scrub.differing_more,
+                replaced=s.scrub.replaced,
+                uncompared=s.scrub.uncompared,
             ),
             raft_frames_sent=s.peers.frames_sent,
             raft_messages_sent=s.peers.messages_sent,
@@ -1070,6 +1089,28 @@ cdef class Chunkserver:
                 else <uint64_t>cg_cell_block(found[i].block) * CG_BLOCK_SIZE,
                 shown_first=found[i].shown_first,
                 shown_end=found[i].shown_end,
+            )
+            for i in range(count)
+        ]
+
+    def differences(self) -> list[Difference]:
+        """The chunks that are known to differ from another replica, at most 64 of them."""
+        cdef cg_difference found[64]
+        cdef uint32_t count
+        cdef cg_chunkserver *server = self._enter()
+        with nogil:
+            count = cg_chunkserver_differences(server, found, 64)
+        self._leave(0)
+        return [
+            Difference(
+                logical_pool_id=found[i].group >> 32,
+                copyset_id=found[i].group & _UINT32_MAX,
+                chunk_id=found[i].chunk_id,
+                file_id=found[i].file_id,
+                offset=found[i].first * CG_BLOCK_SIZE,
+                blocks=found[i].count,
+                only_in_snapshots=not found[i].present,
+                majority=found[i].majority,
             )
             for i in range(count)
         ]

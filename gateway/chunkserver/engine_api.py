@@ -30,6 +30,24 @@ class Scrub(NamedTuple):
     """There are more than can be listed."""
     omitted: int = 0
     """Chunks that the last complete pass could not check or protect."""
+    differing: int = 0
+    differing_more: bool = False
+    replaced: int = 0
+    uncompared: int = 0
+    """These four are as in ScrubReport of cluster.proto."""
+
+
+class Difference(NamedTuple):
+    """A chunk that differs from another replica, as DifferingChunk of cluster.proto."""
+
+    logical_pool_id: int
+    copyset_id: int
+    chunk_id: int
+    file_id: int
+    offset: int
+    blocks: int
+    only_in_snapshots: bool
+    majority: bool
 
 
 class BadBlock(NamedTuple):
@@ -280,6 +298,8 @@ class Engine(Protocol):
     def hold_back(self, size: int) -> None: ...
     def yield_leadership(self, yields: bool) -> None: ...
     def bad_blocks(self) -> list[BadBlock]: ...
+
+    def differences(self) -> list[Difference]: ...
     def inventory(self, pool: int, copyset: int, start: int) -> tuple[list[Chunk], int]: ...
     def epochs(self, pool: int, copyset: int) -> tuple[dict[int, int], list[tuple[int, int]]]: ...
     def stop(self) -> None: ...

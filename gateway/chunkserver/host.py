@@ -17,7 +17,7 @@ import logging
 import os
 import random
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -57,7 +57,7 @@ from gateway.proto import cluster_pb2
 from gateway.rpc.endpoint import UNIX_PORT, parse_endpoint
 from gateway.security import identity as security
 lazy from gateway.chunkserver import engine
-lazy from gateway.chunkserver.engine_api import BadBlock, Copyset, Engine, Stats
+lazy from gateway.chunkserver.engine_api import Copyset, Engine, Stats
 
 log = logging.getLogger("gateway.chunkserver")
 
@@ -397,7 +397,7 @@ class Host:
             log.error("%s", error)
 
     async def _beat(self) -> None:
-        stats, copysets, bad = await asyncio.to_thread(self._look)
+        stats, copysets, scrub = await asyncio.to_thread(self._look)
         if stats.disk_error and stats.disk_error != self._reported_error:
             log.error(
                 "the disk has failed and is out of service: %s", os.strerror(stats.disk_error)
@@ -418,7 +418,7 @@ class Host:
                 for c in copysets
             ],
             disk_error=os.strerror(stats.disk_error) if stats.disk_error else "",
-            scrub=reports.scrub_report(stats, bad),
+            scrub=scrub,
             cluster_uuid=self._identity.record.cluster_uuid or None,
             incarnation=self._identity.record.incarnation,
             start_id=self._start_id,
@@ -487,13 +487,14 @@ class Host:
             space.free_inodes if space.total_inodes else "unlimited",
         )
 
-    def _look(self) -> tuple[Stats, list[Copyset], Sequence[BadBlock]]:
+    def _look(self) -> tuple[Stats, list[Copyset], cluster_pb2.ScrubReport]:
         stats = self._engine.stats()
         bad = self._engine.bad_blocks() if stats.scrub.bad_blocks else ()
+        differences = self._engine.differences() if stats.scrub.differing else ()
         copysets = self._engine.copysets()
         if not stats.disk_error:
             self._sizes.measure(copysets)
-        return stats, copysets, bad
+        return stats, copysets, reports.scrub_report(stats, bad, differences)
 
     async def _obey(self, response: cluster_pb2.HeartbeatResponse) -> None:
         """Does what the MDS says about replicas."""

@@ -6,7 +6,7 @@ from typing import cast
 
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto.nameserver2_pb2 import Transport
-lazy from gateway.chunkserver.engine_api import BadBlock, Copyset, Stats
+lazy from gateway.chunkserver.engine_api import BadBlock, Copyset, Difference, Stats
 
 LEADER = "leader"
 RETIRED = "retired"
@@ -66,8 +66,10 @@ def replica_state(copyset: Copyset) -> cl.ReplicaState:
     )
 
 
-def scrub_report(stats: Stats, bad_blocks: Iterable[BadBlock]) -> cl.ScrubReport:
-    """How far the scrub is, and some of the bad blocks that are known."""
+def scrub_report(
+    stats: Stats, bad_blocks: Iterable[BadBlock], differences: Iterable[Difference] = ()
+) -> cl.ScrubReport:
+    """How far the scrub is, and some of the bad blocks and differences that are known."""
     scrub = stats.scrub
     report = cl.ScrubReport(
         rate=scrub.rate,
@@ -83,6 +85,11 @@ def scrub_report(stats: Stats, bad_blocks: Iterable[BadBlock]) -> cl.ScrubReport
         omitted_chunks=scrub.omitted,
         bad_blocks=scrub.bad_blocks,
         bad_blocks_more=scrub.bad_blocks_more,
+        differing_chunks=scrub.differing,
+        differing_more=scrub.differing_more,
+        differing=[cl.DifferingChunk(**one._asdict()) for one in differences],
+        replaced_chunks=scrub.replaced,
+        uncompared_copysets=scrub.uncompared,
     )
     for bad in bad_blocks:
         report.bad.add(

@@ -7,7 +7,7 @@ import click
 
 from gateway.base.results import to_json
 from gateway.cli.app import App, pass_app, table
-from gateway.cli.status import FAILING, show_bad_blocks
+from gateway.cli.status import FAILING, show_bad_blocks, show_differences
 from gateway.units import format_size
 lazy from gateway.health import scrub as api
 
@@ -16,12 +16,12 @@ lazy from gateway.health import scrub as api
 @click.argument("chunkserver", nargs=-1, type=click.IntRange(1))
 @click.option(
     "--wait", is_flag=True,
-    help="Wait for the scrub to finish. Exit with status 1 if there are bad blocks, or if chunks "
-    "were omitted.",
+    help="Wait for the scrub to finish. Exit with status 1 if there are bad blocks, if replicas "
+    "differ or could not be compared, or if chunks were omitted.",
 )  # fmt: skip
 @pass_app
 def scrub(app: App, chunkserver: tuple[int, ...], wait: bool) -> int:
-    """Read and verify all blocks now.
+    """Read and verify all blocks now, and compare their replicas.
 
     Each CHUNKSERVER is an ID. Without an ID, all chunkservers are scrubbed. The scrub reads at the
     rate set by --scrub-rate and yields to other I/O. Blocks written during the scrub are verified
@@ -36,7 +36,12 @@ def scrub(app: App, chunkserver: tuple[int, ...], wait: bool) -> int:
     results = api.wait(app, started, notice=app.note)
     flat = [{"id": r.id, **to_json(r.scrub), "online": r.online} for r in results]
     app.emit({"request": started.request, "chunkservers": flat}, lambda: _show(results))
-    return FAILING if any(r.scrub.bad_blocks or r.scrub.omitted_chunks for r in results) else 0
+    return FAILING if any(_has_failed(r.scrub) for r in results) else 0
+
+
+def _has_failed(scrub: api.Scrub) -> bool:
+    incomplete = scrub.omitted_chunks or scrub.uncompared_copysets
+    return bool(scrub.bad_blocks or scrub.differing_chunks or incomplete)
 
 
 def _show(results: Sequence[api.ScrubResult]) -> None:
@@ -46,6 +51,18 @@ def _show(results: Sequence[api.ScrubResult]) -> None:
     )
     table(("chunkserver", ">checked", ">skipped (written)", ">bad blocks"), rows, "no chunkservers")
     show_bad_blocks(r.scrub for r in results)
+    show_differences(r.scrub for r in results)
+    for result in results:
+        if result.scrub.replaced_chunks:
+            click.echo(
+                f"chunkserver {result.id} replaced {result.scrub.replaced_chunks} chunks that "
+                "differed from the majority of their replicas"
+            )
+        if result.scrub.uncompared_copysets:
+            click.echo(
+                f"chunkserver {result.id} compares {result.scrub.uncompared_copysets} copysets "
+                "later, when all their replicas are online, current and upgraded"
+            )
     incomplete = [r for r in results if r.scrub.omitted_chunks]
     for result in incomplete:
         click.echo(f"chunkserver {result.id} omitted {result.scrub.omitted_chunks} chunks")

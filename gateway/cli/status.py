@@ -16,7 +16,7 @@ from gateway.units import format_period, format_size
 lazy from gateway.health import advice, daemons, health, machines, outages
 lazy from gateway.health.filesystems import WriteQueue
 lazy from gateway.health.pairs import shown, summary
-lazy from gateway.health.scrub import BadBlock, Scrub
+lazy from gateway.health.scrub import BadBlock, Scrub, differences
 lazy from gateway.health.status import Daemon, FileService, Status
 lazy from gateway.health.switch_off import Survey
 lazy from gateway.proto.export_pb2 import GatewayReport
@@ -97,6 +97,7 @@ def _show(found: Status) -> None:
     if not found.links_only:
         _show_disks(found)
     show_bad_blocks(server.scrub for server in found.chunkservers)
+    show_differences(server.scrub for server in found.chunkservers)
     columns = ("file metadata service", "state", ">file systems", ">mounts", "host", "directory")
     is_named = any(one.name != FS_DEFAULT for one in found.file_services)
     services = [(one.name,) * is_named + _file_service_row(one) for one in found.file_services]
@@ -202,6 +203,22 @@ def show_bad_blocks(reports: Iterable[Scrub | None]) -> None:
         for bad in scrub.bad
     ]
     _section(("bad block in volume", ">offset", "copyset", ">chunk", ">offset in chunk"), rows)
+
+
+def show_differences(reports: Iterable[Scrub | None]) -> None:
+    """Prints the chunks whose replicas differ, if there are any."""
+    rows = [
+        (
+            "snapshots of " * chunk.only_in_snapshots
+            + (chunk.volume or f"id {chunk.volume_id or 'unknown'}"),
+            "-" if chunk.volume_offset is None else chunk.volume_offset,
+            chunk.blocks,
+            chunk.copyset,
+            chunk.chunk,
+        )
+        for chunk in differences(reports)
+    ]
+    _section(("replicas differ in", ">first offset", ">blocks", "copyset", ">chunk"), rows)
 
 
 def _holders(bad: BadBlock) -> str:

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from gateway import releases
 from gateway.health import faults, outages, pairs
 from gateway.health.condition import CEPH_FULL, THEN
-from gateway.health.scrub import BadBlock
+from gateway.health.scrub import BadBlock, differences
 from gateway.health.status import Chunkserver, Status
 from gateway.rpc.curvebs import RECYCLE_BIN
 
@@ -203,6 +203,7 @@ def _disks(status: Status) -> Iterator[str]:
             "copygate copyset force --all --give-up"
         )
     yield from _bad_blocks(status)
+    yield from _differences(status)
 
 
 def _absent_peers(status: Status, server: Chunkserver) -> Iterator[str]:
@@ -236,6 +237,23 @@ def _bad_blocks(status: Status) -> Iterator[str]:
         yield "restore the volumes with the bad blocks below, or overwrite or trim those blocks"
     # Clones are listed after their parents, and must be dealt with before them.
     yield from [*dict.fromkeys(step for block in reversed(bad) for step in _removal(block))][:SHOWN]
+
+
+def _differences(status: Status) -> Iterator[str]:
+    chunks = differences(server.scrub for server in status.chunkservers)
+    if any(chunk.majority for chunk in chunks):
+        yield "wait for the repair of the replicas that differ from their majority"
+    tied = [chunk for chunk in chunks if not chunk.majority]
+    if any(not chunk.only_in_snapshots for chunk in tied):
+        yield (
+            "nothing shows which replica of the chunks below is right, and reads may return "
+            "either: restore their volumes, or check the data and overwrite the blocks"
+        )
+    if tied:
+        yield (
+            "if the replicas of a volume's snapshots differ, flatten their clones, and delete "
+            "the snapshots, the oldest first, until this succeeds: copygate scrub --wait"
+        )
 
 
 def _removal(block: BadBlock) -> Iterator[str]:

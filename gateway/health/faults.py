@@ -18,7 +18,9 @@ from gateway.units import format_period, format_size
 from gateway.volumes.attributes import FS_DEFAULT
 
 _VOLUME, _FILE_SYSTEM = "volume: ", "file system: "
-_OF_ONE_SERVER = ("silent", "self-check", "bad blocks", "slow", "space", "stalled", "outpaced")
+_OF_ONE_SERVER = (
+    "silent", "self-check", "bad blocks", "differs", "slow", "space", "stalled", "outpaced",
+)  # fmt: skip
 """These keys need a report of the chunkserver, or give way to a fault of its whole machine."""
 _DEGRADED = "have a missing, offline or lagging member"
 
@@ -262,6 +264,16 @@ def of_disk(server: Chunkserver) -> Iterator[Problem]:
             f"{name} has {server.scrub.bad_blocks} bad blocks",
             "see: copygate status",
             key=f"bad blocks {server.id}",
+        )
+    if server.scrub and server.scrub.differing_chunks:
+        more = " or more" if server.scrub.differing_more else ""
+        volumes = sorted({chunk.volume for chunk in server.scrub.differing if chunk.volume})
+        where = f", in {', '.join(volumes[:3])}{', ...' * (len(volumes) > 3)}" if volumes else ""
+        yield Problem(
+            f"{name} differs from other replicas in {server.scrub.differing_chunks}{more} "
+            f"chunks{where}",
+            "see: copygate status",
+            key=f"differs {server.id}",
         )
     space = server.space
     if space and server.is_full:

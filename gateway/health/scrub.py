@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""The scrub, in which chunkservers read and verify all their blocks."""
+"""The scrub, in which chunkservers verify all their blocks and compare their replicas."""
 
 import threading
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
@@ -38,6 +38,23 @@ class BadBlock:
 
 
 @dataclass(frozen=True, slots=True)
+class DifferingChunk:
+    """A chunk whose replicas differ, although each matches its own checksums."""
+
+    volume: str | None
+    volume_id: int | None
+    volume_offset: int | None
+    """Of one of the blocks that differ, in bytes."""
+    chunk: int
+    copyset: str
+    blocks: int
+    only_in_snapshots: bool
+    """The volume itself is the same on all replicas."""
+    majority: bool
+    """Most replicas agree, so the others are repaired."""
+
+
+@dataclass(frozen=True, slots=True)
 class Scrub:
     """The current or last pass of a chunkserver. Sizes are in bytes and times in ISO 8601."""
 
@@ -60,6 +77,16 @@ class Scrub:
     """Some of the bad blocks."""
     omitted_chunks: int = 0
     """Chunks that the last complete pass could not check, or could not give their parity."""
+    differing_chunks: int = 0
+    """Chunks that are known to differ from another replica."""
+    differing_more: bool = False
+    """There are more of them than the chunkserver can count."""
+    differing: tuple[DifferingChunk, ...] = ()
+    """Some of them."""
+    replaced_chunks: int = 0
+    """Chunks that took the content of the majority since the pass began."""
+    uncompared_copysets: int = 0
+    """Copysets that are not compared yet. That follows as soon as all their replicas can answer."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,7 +127,19 @@ def describe(scrub: cl.ScrubReport) -> Scrub:
         bad_blocks_more=scrub.bad_blocks_more,
         bad=tuple(map(_bad_block, scrub.bad)),
         omitted_chunks=scrub.omitted_chunks,
+        differing_chunks=scrub.differing_chunks,
+        differing_more=scrub.differing_more,
+        differing=tuple(map(_differing_chunk, scrub.differing)),
+        replaced_chunks=scrub.replaced_chunks,
+        uncompared_copysets=scrub.uncompared_copysets,
     )
+
+
+def differences(reports: Iterable[Scrub | None]) -> list[DifferingChunk]:
+    """Each listed chunk once. A replica that lacks the chunk cannot name its volume."""
+    listed = [chunk for scrub in filter(None, reports) for chunk in scrub.differing]
+    by_id = {chunk.chunk: chunk for chunk in sorted(listed, key=lambda c: bool(c.volume_id))}
+    return [by_id[number] for number in sorted(by_id)]
 
 
 def summary(scrub: Scrub | None) -> str:
@@ -112,6 +151,8 @@ def summary(scrub: Scrub | None) -> str:
     if scrub.running:
         return f"running, {format_size(scrub.checked)}"
     omitted = f", {scrub.omitted_chunks} chunks omitted" if scrub.omitted_chunks else ""
+    if scrub.uncompared_copysets:
+        omitted += f", {scrub.uncompared_copysets} copysets to compare"
     return (f"{scrub.completed[:16].replace('T', ' ')} UTC" if scrub.completed else "-") + omitted
 
 
@@ -127,6 +168,19 @@ def _bad_block(bad: cl.BadBlock) -> BadBlock:
         snapshots=tuple(f"{bad.volume}@{name}" for name in bad.snapshots),
         only_in_snapshots=0 < bad.shown_end < SHOWS_PRESENT,
         inherited=bool(bad.volume) and not bad.file_id,
+    )
+
+
+def _differing_chunk(chunk: cl.DifferingChunk) -> DifferingChunk:
+    return DifferingChunk(
+        volume=chunk.volume or None,
+        volume_id=chunk.file_id or None,
+        volume_offset=chunk.volume_offset if chunk.HasField("volume_offset") else None,
+        chunk=chunk.chunk_id,
+        copyset=f"{chunk.logical_pool_id}-{chunk.copyset_id}",
+        blocks=chunk.blocks,
+        only_in_snapshots=chunk.only_in_snapshots,
+        majority=chunk.majority,
     )
 
 

@@ -141,7 +141,8 @@ class Chunkserver:
     def is_impaired(self) -> bool:
         """Whether the cluster needs this disk, and cannot rely on it."""
         is_down = not self.online or self.disk_error or self.unreachable or self.self_check
-        is_damaged = self.is_failing or self.slow or (self.scrub and self.scrub.bad_blocks)
+        has_findings = self.scrub and (self.scrub.bad_blocks or self.scrub.differing_chunks)
+        is_damaged = self.is_failing or self.slow or has_findings
         return self.needed and bool(is_down or is_damaged or self.is_full or self.lagging)
 
     @property
@@ -174,6 +175,8 @@ class Chunkserver:
         if self.scrub and self.scrub.bad_blocks:
             more = " or more" if self.scrub.bad_blocks_more else ""
             parts.append(f"{self.scrub.bad_blocks}{more} bad blocks")
+        if self.scrub and self.scrub.differing_chunks:
+            parts.append(f"{self.scrub.differing_chunks} chunks differ")
         return ", ".join(parts)
 
 

@@ -430,16 +430,22 @@ def _standing(
 
 
 def locate_bad_blocks(txn: Transaction, response: cl.ClusterStatusResponse) -> None:
-    """Says of bad blocks in which volume they are and where in it."""
+    """Says of bad blocks and differing chunks in which volume they are and where in it."""
     bad = [(line.scrub, b) for line in response.chunkservers for b in line.scrub.bad]
-    if not bad:
+    differing = [chunk for line in response.chunkservers for chunk in line.scrub.differing]
+    if not bad and not differing:
         return
-    wanted = {b.chunk_id for _, b in bad}
-    volumes = tree.by_id(txn, {b.file_id for _, b in bad})
+    wanted = {b.chunk_id for _, b in bad} | {chunk.chunk_id for chunk in differing}
+    volumes = tree.by_id(txn, {b.file_id for _, b in bad} | {c.file_id for c in differing})
     places: dict[int, int] = {}
     for file_id, (_, info) in volumes.items():
         if not info.stripeUnit:  # the blocks of a striped chunk lie all over its segment
             places |= segments.chunk_offsets(txn, file_id, wanted)
+    for chunk in differing:
+        if chunk.file_id in volumes:
+            chunk.volume = volumes[chunk.file_id][0]
+        if chunk.chunk_id in places:
+            chunk.volume_offset = places[chunk.chunk_id] + chunk.offset
     for scrub, b in bad:
         if b.HasField("offset") and b.chunk_id in places:
             b.volume_offset = places[b.chunk_id] + b.offset

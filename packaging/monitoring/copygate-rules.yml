@@ -125,6 +125,13 @@ groups:
         annotations:
           summary: "{{ $value }} blocks of chunkserver {{ $labels.chunkserver }} cannot be repaired"
           action: "Run `copygate status` to locate the blocks. Overwrite them, or restore from a backup."
+      - alert: CopygateReplicasDiffer
+        expr: copygate_chunkserver_differing_chunks > 0
+        for: 30m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} chunks of chunkserver {{ $labels.chunkserver }} differ from another replica"
+          action: "Run `copygate status`, which names the volumes and the next steps."
       - alert: CopygateDiskFailing
         expr: copygate_mds_disk_health{health=~"worn|failing"} == 1
         labels: {severity: warning}

@@ -39,7 +39,7 @@ METHODS = {
 READS = ["ReadChunk", "ReadChunkSnapshot", "GetBlockStatus", "ScanChunks"]
 CHANGES = ["WriteChunk", "WriteZeroesChunk", "TrimChunk", "CompareAndWriteChunk"]
 RAFT = ["Step", "Ping", "LogEntry", "CopyState", "CopyBegin", "CopyBytes", "CopyChunks"]
-RAFT += ["CopyChanges", "CopyBlocks", "CopyEnd"]
+RAFT += ["CopyChanges", "CopyBlocks", "CopyEnd", "ChunkDigests"]
 TRUSTED = {"admin", "gateway"}
 # "reader" and "writer" are clients that have presented a ticket for the volume.
 RULES = {

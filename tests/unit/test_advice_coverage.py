@@ -47,6 +47,7 @@ TESTS = {
     "advice._removal: volume delete {} --permanent": INHERITED,
     "advice._removal: flatten {}": INHERITED,
     "advice._removal: snapshot delete {}": "scrub bad_block_is_named",
+    "advice._differences: scrub --wait": "scrub_replicas two_replicas_that_differ",
     "advice._space: volume delete VOLUME --permanent": "advice_steps full_pool",
     "advice._space: volume delete VOLUME --permanent --id ID": "advice_steps full_pool",
     "age.tell: mds recover #3": OUTDATED,

@@ -342,3 +342,9 @@ void cg_chunk_cool(struct cg_chunk *chunk) {
     chunk->kept_until_ns = 0;
     cg_chunk_close(chunk);
 }
+
+void cg_chunk_glanced(struct cg_chunk *chunk) {
+    if (chunk->refs == 1 && !chunk->flushing && !cg_list_linked(&chunk->dirty)) {
+        cg_chunk_cool(chunk);
+    }
+}

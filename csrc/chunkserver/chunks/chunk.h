@@ -152,6 +152,9 @@ void cg_chunk_put(struct cg_chunk *chunk);
 bool cg_chunks_forget(struct cg_copyset *copyset);
 // Marks the chunk as unlikely to be needed soon: it is evicted first, and its file is closed now.
 void cg_chunk_cool(struct cg_chunk *chunk);
+// As cg_chunk_cool, for a chunk that a read has loaded only to look at its metadata. Call it inside
+// that read's callback. Does nothing if others use the chunk.
+void cg_chunk_glanced(struct cg_chunk *chunk);
 // Resets the chunk's state after its file has been deleted.
 void cg_chunk_deleted(struct cg_chunk *chunk);
 // Marks the chunk as clean, so that it can be evicted.
@@ -290,6 +293,8 @@ void cg_chunk_reload(struct cg_chunk *chunk);
 // operations and reads wait from now on. The new file must have all entries up to the current value
 // of cg_copyset_delivered().
 void cg_chunk_hold(struct cg_chunk *chunk);
+// As cg_chunk_get and cg_chunk_hold, for any chunk of a copyset that has none in memory.
+struct cg_chunk *cg_chunk_get_held(struct cg_copyset *copyset, uint64_t id);
 // Ends cg_chunk_hold: loads the chunk again, and drops the caller's reference.
 void cg_chunk_release(struct cg_chunk *chunk);
 

@@ -400,6 +400,13 @@ void cg_chunk_hold(struct cg_chunk *chunk) {
     cg_chunk_close(chunk);
 }
 
+struct cg_chunk *cg_chunk_get_held(struct cg_copyset *copyset, uint64_t id) {
+    bool added;
+    struct cg_chunk *chunk = cg_chunk_acquire(copyset, id, false, &added);
+    assert(chunk == NULL || added);
+    return chunk;
+}
+
 void cg_chunk_release(struct cg_chunk *chunk) {
     chunk->recovering = false; // if its file was replaced; otherwise it is damaged still
     cg_chunk_replaced(chunk);

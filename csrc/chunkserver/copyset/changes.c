@@ -315,30 +315,42 @@ void cg_changes_cut(struct cg_changes *changes, uint64_t index) {
     changes->cut = index;
 }
 
-static bool is_wanted(const struct cg_changes *changes, const struct run *run, uint64_t since) {
+static bool is_wanted(const struct cg_changes *changes, const struct run *run, uint64_t since,
+                      uint64_t until) {
     uint64_t index = index_of(changes, run);
-    return index > since && index <= changes->cut;
+    return index > since && index <= until;
 }
 
 static const struct cg_chunk_changes *look_up(const struct cg_changes *changes, uint64_t id) {
     return changes->bucket_count > 0 ? *find(changes, id) : NULL;
 }
 
-bool cg_changes_of_chunk(const struct cg_changes *changes, uint64_t chunk_id, uint64_t since,
-                         uint32_t first, uint32_t count, uint32_t *kept) {
+static bool find_kept(const struct cg_changes *changes, uint64_t chunk_id, uint64_t since,
+                      uint64_t until, uint32_t first, uint32_t count, uint32_t *kept) {
     for (uint32_t i = 0; i < count; i++) {
         kept[i] = CG_UNCHANGED;
     }
     const struct cg_chunk_changes *chunk = look_up(changes, chunk_id);
     for (uint32_t i = 0; chunk != NULL && i < chunk->count; i++) {
         const struct run *run = &chunk->run[i];
-        uint32_t end = is_wanted(changes, run, since) ? (uint32_t)run->first + run->count : 0;
+        uint32_t end =
+            is_wanted(changes, run, since, until) ? (uint32_t)run->first + run->count : 0;
         end = end < first + count ? end : first + count;
         for (uint32_t block = run->first > first ? run->first : first; block < end; block++) {
             kept[block - first] = run->kept < kept[block - first] ? run->kept : kept[block - first];
         }
     }
     return since >= changes->floor;
+}
+
+bool cg_changes_of_chunk(const struct cg_changes *changes, uint64_t chunk_id, uint64_t since,
+                         uint32_t first, uint32_t count, uint32_t *kept) {
+    return find_kept(changes, chunk_id, since, changes->cut, first, count, kept);
+}
+
+bool cg_changes_since(const struct cg_changes *changes, uint64_t chunk_id, uint64_t since,
+                      uint32_t kept[CG_BLOCKMAP_BLOCKS]) {
+    return find_kept(changes, chunk_id, since, changes->last, 0, CG_BLOCKMAP_BLOCKS, kept);
 }
 
 const struct cg_changes_prune *cg_changes_prune_of(const struct cg_changes *changes,
@@ -362,7 +374,7 @@ uint32_t cg_changes_chunks(const struct cg_changes *changes, uint64_t since, uin
         for (const struct cg_chunk_changes *chunk = changes->bucket[i]; chunk != NULL;
              chunk = chunk->next) {
             uint32_t at = chunk->count;
-            while (at > 0 && !is_wanted(changes, &chunk->run[at - 1], since)) {
+            while (at > 0 && !is_wanted(changes, &chunk->run[at - 1], since, changes->cut)) {
                 at--;
             }
             if (at > 0 || is_pruned(chunk, since)) {

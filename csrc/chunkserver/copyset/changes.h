@@ -74,6 +74,9 @@ void cg_changes_cut(struct cg_changes *changes, uint64_t index);
 // after `since` and up to the last cut, or CG_UNCHANGED. False: not known.
 bool cg_changes_of_chunk(const struct cg_changes *changes, uint64_t chunk_id, uint64_t since,
                          uint32_t first, uint32_t count, uint32_t *kept);
+// The same for all blocks, and up to the last entry.
+bool cg_changes_since(const struct cg_changes *changes, uint64_t chunk_id, uint64_t since,
+                      uint32_t kept[CG_BLOCKMAP_BLOCKS]);
 // NULL if the chunk had no prune after `since`. Otherwise its prune with the highest number, which
 // frees all that the others do. It may be after the cut.
 const struct cg_changes_prune *cg_changes_prune_of(const struct cg_changes *changes,

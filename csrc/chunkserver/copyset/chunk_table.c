@@ -215,3 +215,15 @@ int cg_chunk_table_decode(struct cg_chunk_table *table, const uint8_t *in, size_
     }
     return result;
 }
+
+int cg_chunk_table_copy_entry(const struct cg_chunk_table *table, uint64_t id,
+                              struct cg_chunk_entry *out) {
+    const struct cg_chunk_entry *known = cg_chunk_table_find(table, id);
+    *out = (struct cg_chunk_entry){id, known != NULL ? known->sequence : 0, NULL};
+    if (known == NULL || known->patch == NULL) {
+        return 0;
+    }
+    const struct cg_chunk_patch *patch = known->patch;
+    out->patch = cg_chunk_patch_create(patch->applied_index, patch->count, patch->records);
+    return out->patch != NULL ? 0 : -ENOMEM;
+}

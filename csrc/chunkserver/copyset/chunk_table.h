@@ -68,4 +68,9 @@ size_t cg_chunk_table_encode(const struct cg_chunk_table *table, uint8_t *out);
 // Into an empty table. 0, -EBADMSG or -ENOMEM: then it is empty still.
 int cg_chunk_table_decode(struct cg_chunk_table *table, const uint8_t *in, size_t length);
 
+// For a pool thread: the chunk's entry with its own patch, which is to be freed. The sequence is 0
+// if there is none. 0 or -ENOMEM.
+int cg_chunk_table_copy_entry(const struct cg_chunk_table *table, uint64_t id,
+                              struct cg_chunk_entry *out);
+
 #endif

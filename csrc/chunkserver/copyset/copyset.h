@@ -30,6 +30,13 @@ struct cg_copyset_mark {
     uint64_t delivered_bytes; // the copyset's, then
 };
 
+struct cg_copyset_comparison {
+    bool due;
+    uint64_t chunk_id; // the next one
+    uint32_t failures; // in a row
+    uint64_t retry_ns;
+};
+
 struct cg_copyset {
     struct cg_list bucket;
     struct cg_store *store;
@@ -100,6 +107,9 @@ struct cg_copyset {
         uint64_t pinned, pinned_until_ns; // a state copy needs the changes after this index
     } retention;
     uint64_t behind_member, behind_index; // it has applied so much
+
+    // ---- scrub/: comparing its chunks with the other replicas
+    struct cg_copyset_comparison comparison;
 
     // ---- checkpoint/: states of it, for the next checkpoint should an entry be stuck then
     struct cg_copyset_mark saved; // what is applied, or in the last checkpoint

@@ -22,6 +22,7 @@ static const struct cg_rpc_method methods[] = {
     [CG_REPLICA_END] = {"copygate.RaftService", "CopyEnd"},
     [CG_REPLICA_ENTRY] = {"copygate.RaftService", "LogEntry"},
     [CG_REPLICA_CHANGES] = {"copygate.RaftService", "CopyChanges"},
+    [CG_REPLICA_DIGESTS] = {"copygate.RaftService", "ChunkDigests"},
 };
 
 void cg_replica_others(struct cg_copyset *copyset, struct cg_raft_config *out) {
@@ -48,8 +49,10 @@ static void finish(struct cg_replica_call *call, int status) {
 
 static bool is_repeated(const struct cg_replica_call *call, int status) {
     bool passes = status == 0 ? call->reply.status == CG_REPLY(LATER) : status != -ECANCELED;
-    return passes && call->request.has_copying && call->method != CG_REPLICA_END &&
-           call->attempts < ATTEMPTS_MAX;
+    bool wanted = call->method == CG_REPLICA_DIGESTS
+                      ? status == 0
+                      : call->request.has_copying && call->method != CG_REPLICA_END;
+    return passes && wanted && call->attempts < ATTEMPTS_MAX;
 }
 
 static void answered(struct cg_rpc_call *rpc) {

@@ -20,6 +20,7 @@ enum cg_replica_method {
     CG_REPLICA_END,
     CG_REPLICA_ENTRY,
     CG_REPLICA_CHANGES,
+    CG_REPLICA_DIGESTS,
 };
 
 // A question to another replica. Zero it before the first use.
@@ -47,7 +48,8 @@ struct cg_replica_call {
 // The other members of a copyset, voters first.
 void cg_replica_others(struct cg_copyset *copyset, struct cg_raft_config *out);
 // Asks member `to` of the copyset; `done` is called later. A call that is part of a state copy is
-// repeated a few times if it fails for a reason that may pass.
+// repeated a few times if it fails for a reason that may pass, and so is a comparison that comes
+// too early.
 void cg_replica_ask(struct cg_recovery *recovery, const struct cg_copyset *copyset, uint64_t to,
                     enum cg_replica_method method, struct cg_replica_call *call);
 // `done` is called inside, unless it was before.

@@ -7,15 +7,13 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
-#include <stdio.h>
 #include <stdlib.h>
 
 #include "base/crc32c.h"
 #include "base/log.h"
 #include "chunkserver/log/defect.h"
+#include "chunkserver/recovery/kept.h"
 #include "chunkserver/recovery/state.h"
-
-#define KEPT_FOLDER "kept"
 
 struct search {
     const struct cg_pull_piece *piece;
@@ -29,18 +27,13 @@ struct search {
     uint32_t crcs[CG_BLOCKMAP_BLOCKS];
 };
 
-// A file that cannot be read has nothing to lose. Other errors may pass.
-static int unless_unreadable(int64_t error) {
-    return error < 0 && cg_disk_error_passes((int)-error) ? (int)error : 0;
-}
-
 // These three return 1 if they have read the block, 0 if not, or -errno.
 static int read_cell(struct search *search, int handle, uint8_t region) {
     int64_t length =
         search->disk->ops->read(search->disk, handle, search->data, CG_BLOCK_SIZE,
                                 cg_region_offset(search->chunk_size, region, search->piece->first));
     search->crc = cg_crc32c(0, search->data, CG_BLOCK_SIZE);
-    return length == CG_BLOCK_SIZE ? 1 : unless_unreadable(length);
+    return length == CG_BLOCK_SIZE ? 1 : cg_kept_unless_unreadable(length);
 }
 
 // The intact version that this snapshot shows, according to the file's metadata.
@@ -64,14 +57,14 @@ static int read_version(struct search *search, uint64_t snapshot) {
     }
     cg_old_file_close(&file);
     cg_old_file_free(&file);
-    return result < 0 ? unless_unreadable(result) : result;
+    return result < 0 ? cg_kept_unless_unreadable(result) : result;
 }
 
 // Any version with this checksum, which needs no metadata. Every hole would match zeros.
 static int read_by_checksum(struct search *search, uint32_t crc) {
     int handle = search->disk->ops->open(search->disk, search->path, O_RDWR);
     if (handle < 0) {
-        return unless_unreadable(handle);
+        return cg_kept_unless_unreadable(handle);
     }
     int result = 0;
     for (uint8_t region = 0; region < CG_REGIONS_MAX && result == 0 && crc != CG_ZERO_BLOCK_CRC;
@@ -83,29 +76,13 @@ static int read_by_checksum(struct search *search, uint32_t crc) {
     return result;
 }
 
-static int write_kept(struct cg_disk *disk, const char *path, const uint8_t *data) {
-    int result = disk->ops->mkdir(disk, KEPT_FOLDER);
-    int handle = result == 0 ? disk->ops->open(disk, path, O_RDWR | O_CREAT) : result;
-    if (handle < 0) {
-        return handle;
-    }
-    result = cg_file_write(disk, handle, data, CG_BLOCK_SIZE, 0);
-    result = result == 0 ? disk->ops->sync(disk, handle) : result;
-    disk->ops->close(disk, handle);
-    result = result == 0 ? disk->ops->sync_directory(disk, KEPT_FOLDER) : result;
-    return result == 0 ? disk->ops->sync_directory(disk, "") : result;
-}
-
-// The name has the data's digest, so a repeated copy neither adds a file nor replaces another.
 static int keep(const struct search *search, bool matches) {
     const struct cg_pull_piece *piece = search->piece;
     const struct cg_chunk_info *info = &piece->pull->info;
-    char path[160];
-    snprintf(path, sizeof(path),
-             KEPT_FOLDER "/chunk-%" PRIu64 "-offset-%" PRIu32 "-%s-%08" PRIx32 ".%s", info->id,
-             piece->first * CG_BLOCK_SIZE, piece->snapshot != 0 ? "snapshot" : "volume",
-             cg_wal_digest(0, search->data, CG_BLOCK_SIZE), matches ? "unproven" : "older");
-    int result = CG_DEFECT(OLD_BLOCK_NOT_KEPT) ? 0 : write_kept(search->disk, path, search->data);
+    struct cg_kept_block kept = {info->id, piece->first, piece->snapshot != 0,
+                                 matches ? "unproven" : "older", search->data};
+    char path[CG_KEPT_PATH_MAX] = "";
+    int result = CG_DEFECT(OLD_BLOCK_NOT_KEPT) ? 0 : cg_kept_save(search->disk, &kept, path);
     if (result == 0) {
         cg_log(CG_LOG_WARNING,
                "a block of volume %" PRIu64 " is bad on the source replica, and the copy here %s; "

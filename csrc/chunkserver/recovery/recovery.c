@@ -16,7 +16,8 @@
 // ---- The end of what goes on with a copyset
 
 static bool uses(const struct cg_recovery *recovery, const struct cg_copyset *copyset) {
-    if (cg_snapshot_receive_of(recovery, copyset) != NULL) {
+    if (cg_snapshot_receive_of(recovery, copyset) != NULL ||
+        recovery->compare.what.copyset == copyset) {
         return true;
     }
     CG_LIST_FOREACH (node, &recovery->sends) {
@@ -40,6 +41,15 @@ static bool uses(const struct cg_recovery *recovery, const struct cg_copyset *co
         }
     }
     return false;
+}
+
+bool cg_recovery_leaving(const struct cg_recovery *recovery, const struct cg_copyset *copyset) {
+    CG_LIST_FOREACH (node, &recovery->forgets) {
+        if (CG_CONTAINER_OF(node, struct cg_recovery_forget, node)->copyset == copyset) {
+            return true;
+        }
+    }
+    return cg_copyset_of_group(recovery->store, copyset->group) != copyset;
 }
 
 static struct cg_recovery_forget *first_over(const struct cg_recovery *recovery) {
@@ -70,6 +80,7 @@ void cg_recovery_forget(struct cg_recovery *recovery, struct cg_recovery_forget 
     cg_snapshot_send_stop(recovery, forget->copyset);
     cg_repair_stop(recovery, forget->copyset);
     cg_entry_fetch_stop(recovery, forget->copyset);
+    cg_compare_stop(recovery, forget->copyset);
     cg_recovery_ended(recovery);
 }
 
@@ -87,6 +98,7 @@ static void tick(struct cg_timer *timer) {
         cg_retention_tick(recovery);
         cg_repair_tick(recovery);
         cg_entry_fetch_tick(recovery);
+        cg_compare_tick(recovery);
     }
     cg_serve_pump(recovery);
     // The timer's place in the heap has just become free.
@@ -200,6 +212,7 @@ void cg_recovery_stop(struct cg_recovery *recovery) {
     cg_snapshot_send_stop(recovery, NULL);
     cg_repair_stop(recovery, NULL);
     cg_entry_fetch_stop(recovery, NULL);
+    cg_compare_stop(recovery, NULL);
     cg_serve_pump(recovery);
 }
 
@@ -207,7 +220,8 @@ bool cg_recovery_idle(const struct cg_recovery *recovery) {
     return cg_list_empty(&recovery->receives) && cg_list_empty(&recovery->sends) &&
            cg_list_empty(&recovery->offers) && cg_list_empty(&recovery->repairs) &&
            cg_list_empty(&recovery->entry_fetches) && cg_list_empty(&recovery->serving) &&
-           cg_list_empty(&recovery->forgets) && recovery->reads == 0 && !recovery->clearing;
+           cg_list_empty(&recovery->forgets) && recovery->reads == 0 && !recovery->clearing &&
+           recovery->compare.what.copyset == NULL;
 }
 
 void cg_recovery_destroy(struct cg_recovery *recovery) {

@@ -34,7 +34,7 @@ struct cg_repair_wait;
 struct cg_peers;
 struct cg_store;
 
-#define CG_RECOVERY_METHODS 8U
+#define CG_RECOVERY_METHODS 9U
 
 #define CG_RECOVERY_RATE_DEFAULT (UINT64_C(100) << 20) // bytes per second
 

@@ -11,8 +11,12 @@
 // what is applied here: what is missing in between is applied to them again (recovery.h).
 #include <assert.h>
 #include <errno.h>
+#include <inttypes.h>
 #include <stdlib.h>
+#include <string.h>
 
+#include "base/log.h"
+#include "chunkserver/recovery/kept.h"
 #include "chunkserver/recovery/state.h"
 
 #define REPAIRS_MAX 4U
@@ -96,9 +100,6 @@ static void fetched(struct cg_repair *repair, int status) {
 // ---- The beginning
 
 static void repair_whole(struct cg_repair *repair) {
-    repair->held = repair->chunk;
-    repair->chunk = NULL;
-    cg_chunk_hold(repair->held);
     repair->whole = true;
     // Payloads that bypassed the log are lost with the file, so the copy has to contain them.
     uint64_t delivered = cg_copyset_delivered(repair->copyset);
@@ -151,6 +152,9 @@ static void look(struct cg_repair *repair) {
     }
     if (chunk->state == CG_CHUNK_BROKEN) {
         if (chunk->load_status == CG_STATUS(CRC_FAIL)) {
+            repair->held = chunk;
+            repair->chunk = NULL;
+            cg_chunk_hold(chunk);
             repair_whole(repair);
         } else {
             end(repair, -EAGAIN);
@@ -218,6 +222,54 @@ static struct cg_repair *repair_make(struct cg_recovery *recovery, struct cg_cop
     cg_list_push_back(&recovery->repairs, &repair->node);
     recovery->repair_count++;
     return repair;
+}
+
+// ---- A chunk that a majority contradicts
+
+static void keep_call(struct cg_file_op *op) {
+    struct cg_repair *repair = CG_CONTAINER_OF(op, struct cg_repair, op);
+    char path[CG_CHUNK_PATH_MAX];
+    cg_chunk_path(repair->copyset, repair->chunk_id, path);
+    op->result =
+        cg_kept_save_outvoted(store_of(repair)->disk, path, &repair->known, repair->outvoted);
+}
+
+static void kept(struct cg_file_op *op) {
+    struct cg_repair *repair = CG_CONTAINER_OF(op, struct cg_repair, op);
+    free(repair->known.patch);
+    repair->began_ns = now_of(repair);
+    if (op->result != 0) {
+        cg_log(CG_LOG_WARNING, "cannot keep the outvoted blocks of chunk %" PRIu64 ": %s",
+               repair->chunk_id, strerror((int)-op->result));
+    }
+    if (op->result != 0 || cg_repair_late(repair)) {
+        end(repair, -EAGAIN);
+    } else {
+        repair_whole(repair);
+    }
+}
+
+void cg_repair_outvoted(struct cg_recovery *recovery, struct cg_chunk *held, uint64_t source,
+                        const uint8_t *blocks, struct cg_repair_wait *wait) {
+    struct cg_repair *repair = repair_make(recovery, held->copyset, held->id, CG_BAD_SLOT(0));
+    if (repair == NULL) {
+        cg_chunk_release(held);
+        wait->done(wait, -ENOMEM);
+        return;
+    }
+    cg_timer_disarm(&repair->timer);
+    cg_list_push_back(&repair->waiting, &wait->node);
+    repair->held = held;
+    repair->whole = true;
+    repair->outvoted = blocks;
+    repair->members = (struct cg_raft_config){.count = 1, .member = {{.id = source}}};
+    if (cg_chunk_table_copy_entry(&held->copyset->table, held->id, &repair->known) != 0) {
+        end(repair, -ENOMEM);
+        return;
+    }
+    struct cg_disk *disk = recovery->store->disk;
+    repair->op = (struct cg_file_op){.opcode = CG_FILE_CALL, .call = keep_call, .done = kept};
+    disk->ops->submit(disk, &repair->op);
 }
 
 // ---- Those who wait

@@ -220,7 +220,7 @@ static void pulled(struct cg_chunk_pull *pull, int status) {
 // it.
 static bool is_deleted(struct cg_repair *repair) {
     bool leads = repair->members.member[repair->member_at].id == cg_copyset_leader(repair->copyset);
-    return 2 * ++repair->absent > repair->members.count + 1 ||
+    return repair->outvoted != NULL || 2 * ++repair->absent > repair->members.count + 1 ||
            (leads && cg_snapshot_receive_of(repair->recovery, repair->copyset) != NULL);
 }
 

@@ -291,6 +291,9 @@ static void serve(struct cg_server_request *request, enum cg_replica_method meth
     case CG_REPLICA_ENTRY:
         cg_serve_entry(copyset, request, &asked);
         break;
+    case CG_REPLICA_DIGESTS:
+        cg_serve_digests(copyset, request, &asked);
+        break;
     default:
         serve_lead(recovery, copyset, request, method, &asked);
         break;
@@ -329,6 +332,10 @@ static void serve_log_entry(struct cg_server_request *request) {
     serve(request, CG_REPLICA_ENTRY);
 }
 
+static void serve_chunk_digests(struct cg_server_request *request) {
+    serve(request, CG_REPLICA_DIGESTS);
+}
+
 void cg_recovery_methods(struct cg_recovery *recovery, struct cg_server_method *out) {
     static const char service[] = "copygate.RaftService";
     const struct cg_server_method methods[CG_RECOVERY_METHODS] = {
@@ -340,6 +347,7 @@ void cg_recovery_methods(struct cg_recovery *recovery, struct cg_server_method *
         {.service = service, .name = "CopyEnd", .handle = serve_copy_end},
         {.service = service, .name = "LogEntry", .handle = serve_log_entry},
         {.service = service, .name = "CopyChanges", .handle = serve_copy_changes},
+        {.service = service, .name = "ChunkDigests", .handle = serve_chunk_digests},
     };
     memcpy(out, methods, sizeof(methods));
     for (unsigned i = 0; i < CG_RECOVERY_METHODS; i++) {

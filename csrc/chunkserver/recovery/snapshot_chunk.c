@@ -315,16 +315,8 @@ static void opened(struct cg_file_op *op) {
 
 int cg_chunk_job_copy(struct cg_chunk_job *job, const struct cg_chunk_info *theirs) {
     assert(!job->active);
-    const struct cg_chunk_entry *known =
-        cg_chunk_table_find(&job->receive->copyset->table, theirs->id);
-    job->known = (struct cg_chunk_entry){theirs->id, known != NULL ? known->sequence : 0, NULL};
-    if (known != NULL && known->patch != NULL) {
-        const struct cg_chunk_patch *patch = known->patch;
-        job->known.patch =
-            cg_chunk_patch_create(patch->applied_index, patch->count, patch->records);
-        if (job->known.patch == NULL) {
-            return -ENOMEM;
-        }
+    if (cg_chunk_table_copy_entry(&job->receive->copyset->table, theirs->id, &job->known) != 0) {
+        return -ENOMEM;
     }
     job->active = true;
     job->pull.info = *theirs;

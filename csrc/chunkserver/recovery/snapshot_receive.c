@@ -410,7 +410,8 @@ static void start_due(struct cg_recovery *recovery) {
         struct cg_snapshot_receive *receive =
             CG_CONTAINER_OF(node, struct cg_snapshot_receive, node);
         if (receive->stage != CG_SNAPSHOT_IDLE || receive->call.active || now < receive->due_ns ||
-            cg_own_log_replaying(receive, now)) {
+            cg_own_log_replaying(receive, now) ||
+            (receive->copyset->paused && !receive->paused)) { // by outvoted.c
             continue;
         }
         // The next round of a copy must not wait for hours behind another copyset's first one.
@@ -423,18 +424,8 @@ static void start_due(struct cg_recovery *recovery) {
     }
 }
 
-// It is being removed: nothing of it may begin here any more.
-static bool is_leaving(const struct cg_recovery *recovery, const struct cg_copyset *copyset) {
-    CG_LIST_FOREACH (node, &recovery->forgets) {
-        if (CG_CONTAINER_OF(node, struct cg_recovery_forget, node)->copyset == copyset) {
-            return true;
-        }
-    }
-    return cg_copyset_of_group(recovery->store, copyset->group) != copyset;
-}
-
 void cg_snapshot_receive_want(struct cg_recovery *recovery, struct cg_copyset *copyset) {
-    if (is_leaving(recovery, copyset)) {
+    if (cg_recovery_leaving(recovery, copyset)) {
         return;
     }
     struct cg_snapshot_receive *receive = cg_snapshot_receive_of(recovery, copyset);

@@ -15,6 +15,7 @@
 #include "chunkserver/chunks/space.h"
 #include "chunkserver/ops/op.h"
 #include "chunkserver/recovery/chunk_pull.h"
+#include "chunkserver/recovery/compare.h"
 #include "chunkserver/recovery/plan.h"
 #include "chunkserver/recovery/recovery.h"
 #include "chunkserver/recovery/wire.h"
@@ -245,6 +246,7 @@ struct cg_repair {
     uint32_t cell;                  // of the chunk's file, or CG_BAD_SLOT
     struct cg_cell_content content; // what the cell has to hold
     bool whole;                     // the chunk cannot be loaded: all of it is copied
+    const uint8_t *outvoted;        // or a majority contradicts these blocks of it; or NULL
     bool gone;                      // and the chunk is deleted
     uint32_t absent;                // members that have no such chunk, of those asked in this round
     bool locked;                    // block
@@ -270,6 +272,7 @@ struct cg_repair {
     struct cg_cached_write write;
     struct cg_file_op op;
     struct cg_chunk_pull *pull;
+    struct cg_chunk_entry known; // while outvoted blocks are kept, with its own copy of the patch
 };
 
 // ---- repair_fetch.c
@@ -278,6 +281,10 @@ struct cg_repair {
 void cg_repair_fetch(struct cg_repair *repair);
 
 // ---- repair.c
+// Keeps `blocks` of the held chunk, and replaces it by that of `source`. Then releases it, and
+// calls wait->done, possibly inside. `blocks` must stay valid until then.
+void cg_repair_outvoted(struct cg_recovery *recovery, struct cg_chunk *held, uint64_t source,
+                        const uint8_t *blocks, struct cg_repair_wait *wait);
 void cg_repair_tick(struct cg_recovery *recovery);
 void cg_repair_stop(struct cg_recovery *recovery, const struct cg_copyset *copyset);
 
@@ -337,7 +344,11 @@ struct cg_recovery {
     struct cg_list forgets;
     struct cg_deferred ended; // something has: perhaps nothing of a copyset is left
     struct cg_recovery_stats stats;
+    struct cg_compare compare;
 };
+
+// It is being removed: nothing of it may begin here any more.
+bool cg_recovery_leaving(const struct cg_recovery *recovery, const struct cg_copyset *copyset);
 
 // It has been told to stop.
 static inline bool cg_snapshot_stops(const struct cg_snapshot_receive *receive) {

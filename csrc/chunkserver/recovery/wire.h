@@ -13,6 +13,7 @@
 // `with_versions` they follow the blocks, and describe the same moment.
 // CopyChanges: the bitmap of changed blocks (512 bytes); then the snapshots of `prune_sn`, as in a
 // PRUNE entry.
+// ChunkDigests: the digest of each of 4096 blocks (chunks/digest.h), unless all are equal.
 // LogEntry: u32 type, u32 length of the meta, u32 length of the payload, u32 zero; the CRC-32C of
 // each block that a payload can have, u32 each, 0 for the others; the meta, padded with zeros to
 // 1024 bytes; then the payload.

@@ -14,7 +14,7 @@
 #define OVERDUE_S     (UINT64_C(1) << 62)
 
 #define MAGIC       UINT64_C(0x3142555243534743) // "CGSCRUB1"
-#define VERSION     2U
+#define VERSION     3U
 #define HEAD        128U
 #define RECORD_SIZE 32U
 
@@ -111,9 +111,42 @@ struct cg_scrub_decision cg_scrub_decide(const struct cg_scrub_record *record,
 
 // ---- The file
 
+static void encode_differences(const struct cg_differences *table, uint8_t *at) {
+    cg_put_u32(at, table->incomplete);
+    cg_put_u32(at + 4, table->full);
+    at += RECORD_SIZE;
+    for (uint32_t i = 0; i < table->count; i++, at += RECORD_SIZE) {
+        const struct cg_difference *item = &table->item[i];
+        cg_put_u64(at, item->group);
+        cg_put_u64(at + 8, item->chunk_id);
+        cg_put_u64(at + 16, item->file_id);
+        cg_put_u32(at + 24, item->first | item->count << 16);
+        cg_put_u32(at + 28, (item->present ? 1U : 0) | (item->majority ? 2U : 0));
+    }
+}
+
+static void decode_differences(const uint8_t *at, const uint8_t *end,
+                               struct cg_differences *table) {
+    table->count = 0;
+    table->incomplete = at == end || cg_get_u32(at) != 0;
+    table->full = at != end && cg_get_u32(at + 4) != 0;
+    while (end - at > RECORD_SIZE) {
+        at += RECORD_SIZE;
+        table->item[table->count++] = (struct cg_difference){
+            .group = cg_get_u64(at),
+            .chunk_id = cg_get_u64(at + 8),
+            .file_id = cg_get_u64(at + 16),
+            .first = cg_get_u32(at + 24) & 0xffff,
+            .count = cg_get_u32(at + 24) >> 16,
+            .present = (cg_get_u32(at + 28) & 1) != 0,
+            .majority = (cg_get_u32(at + 28) & 2) != 0,
+        };
+    }
+}
+
 size_t cg_scrub_encode(const struct cg_scrub_record *record, const struct cg_bad_blocks *bad,
-                       uint8_t *out) {
-    size_t length = HEAD + (size_t)bad->count * RECORD_SIZE;
+                       const struct cg_differences *differences, uint8_t *out) {
+    size_t length = HEAD + ((size_t)bad->count + 1 + differences->count) * RECORD_SIZE;
     memset(out, 0, length);
     cg_put_u32(out + 16, record->running ? 1 : 0);
     cg_put_u32(out + 20, bad->count);
@@ -139,18 +172,20 @@ size_t cg_scrub_encode(const struct cg_scrub_record *record, const struct cg_bad
         cg_put_u64(at + 16, bad->item[i].file_id);
         cg_put_u32(at + 24, bad->item[i].block);
     }
+    encode_differences(differences, at);
     cg_seal(out, length, MAGIC, VERSION);
     return length;
 }
 
 int cg_scrub_decode(const uint8_t *in, size_t length, struct cg_scrub_record *record,
-                    struct cg_bad_blocks *bad) {
-    if (length < HEAD || cg_get_u32(in + 20) > CG_BAD_BLOCKS_MAX ||
-        length != HEAD + (size_t)cg_get_u32(in + 20) * RECORD_SIZE) {
+                    struct cg_bad_blocks *bad, struct cg_differences *differences) {
+    if (length < HEAD || length % RECORD_SIZE != 0) {
         return -EBADMSG;
     }
     int64_t version = cg_seal_check(in, length, MAGIC);
-    if (version < 1 || version > VERSION) {
+    int64_t rest = (int64_t)((length - HEAD) / RECORD_SIZE) - cg_get_u32(in + 20);
+    if (version < 1 || version > VERSION || cg_get_u32(in + 20) > CG_BAD_BLOCKS_MAX ||
+        (version < 3 ? rest != 0 : rest < 1 || rest > 1 + CG_DIFFERENCES_MAX)) {
         return -EBADMSG;
     }
     *record = (struct cg_scrub_record){
@@ -181,5 +216,6 @@ int cg_scrub_decode(const uint8_t *in, size_t length, struct cg_scrub_record *re
                                              .file_id = cg_get_u64(at + 16),
                                              .block = cg_get_u32(at + 24)};
     }
+    decode_differences(at, in + length, differences);
     return 0;
 }

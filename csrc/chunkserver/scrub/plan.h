@@ -10,6 +10,7 @@
 #include <stdint.h>
 
 #include "chunkserver/chunks/bad_blocks.h"
+#include "chunkserver/scrub/differences.h"
 
 // Under load a pass goes on at this fraction of its rate: it never stops altogether.
 #define CG_SCRUB_BUSY_SLOWDOWN 8U
@@ -91,15 +92,15 @@ struct cg_scrub_decision cg_scrub_decide(const struct cg_scrub_record *record,
 // ---- The file "scrub" (docs/internals/formats.md): written without a sync, so anything may be
 // found in it.
 
-#define CG_SCRUB_FILE_MAX (128U + CG_BAD_BLOCKS_MAX * 32U)
+#define CG_SCRUB_FILE_MAX (128U + (CG_BAD_BLOCKS_MAX + 1 + CG_DIFFERENCES_MAX) * 32U)
 
 // Returns the length written to `out`, which has CG_SCRUB_FILE_MAX bytes.
 size_t cg_scrub_encode(const struct cg_scrub_record *record, const struct cg_bad_blocks *bad,
-                       uint8_t *out);
+                       const struct cg_differences *differences, uint8_t *out);
 
-// 0 or -EBADMSG, which leaves both as they are. The file of an earlier release makes a new pass
-// due, because its passes did not add parity.
+// 0 or -EBADMSG, which changes nothing. Version 1 makes a new pass due, because its passes did not
+// add parity. Versions 1 and 2 make a comparison due.
 int cg_scrub_decode(const uint8_t *in, size_t length, struct cg_scrub_record *record,
-                    struct cg_bad_blocks *bad);
+                    struct cg_bad_blocks *bad, struct cg_differences *differences);
 
 #endif

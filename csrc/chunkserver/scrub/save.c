@@ -14,6 +14,10 @@
 #define FILE_TEMPORARY "scrub.tmp"
 #define SAVE_EVERY_NS  (5 * CG_NS_PER_S)
 
+static uint64_t findings_change(const struct cg_store *store) {
+    return store->bad->change + store->scrub->differences.change;
+}
+
 static void save_call(struct cg_file_op *op) {
     struct cg_scrub *scrub = CG_CONTAINER_OF(op, struct cg_scrub, op);
     struct cg_disk *disk = scrub->read.disk;
@@ -48,22 +52,22 @@ static void save_done(struct cg_file_op *op) {
 void cg_scrub_save(struct cg_store *store) {
     struct cg_scrub *scrub = store->scrub;
     scrub->moved = false;
-    scrub->saved_change = store->bad->change;
+    scrub->saved_change = findings_change(store);
     scrub->saved_ns = cg_reactor_now(store->reactor);
     struct cg_scrub_record record = cg_scrub_record_to_save(scrub);
-    scrub->file_length = cg_scrub_encode(&record, store->bad, scrub->file);
+    scrub->file_length = cg_scrub_encode(&record, store->bad, &scrub->differences, scrub->file);
     scrub->active = true;
     scrub->op = (struct cg_file_op){.opcode = CG_FILE_CALL, .call = save_call, .done = save_done};
     store->disk->ops->submit(store->disk, &scrub->op);
 }
 
 bool cg_scrub_unsaved(const struct cg_store *store) {
-    return store->scrub->moved || store->bad->change != store->scrub->saved_change;
+    return store->scrub->moved || findings_change(store) != store->scrub->saved_change;
 }
 
 bool cg_scrub_save_due(const struct cg_store *store) {
     const struct cg_scrub *scrub = store->scrub;
-    return store->bad->change != scrub->saved_change ||
+    return findings_change(store) != scrub->saved_change ||
            (scrub->moved && cg_reactor_now(store->reactor) - scrub->saved_ns >= SAVE_EVERY_NS);
 }
 
@@ -81,8 +85,8 @@ void cg_scrub_load_saved(struct cg_store *store) {
         cg_log(CG_LOG_WARNING,
                "the scrub restarts from the beginning: cannot read its saved progress: %s",
                strerror((int)-got));
-    } else if (cg_scrub_decode(store->scrub->file, (size_t)got, &store->scrub->record,
-                               store->bad) != 0) {
+    } else if (cg_scrub_decode(store->scrub->file, (size_t)got, &store->scrub->record, store->bad,
+                               &store->scrub->differences) != 0) {
         // It is not synced: after a power loss anything may be there.
         cg_log(CG_LOG_INFO, "the scrub restarts from the beginning: its saved progress is invalid");
     }

@@ -97,6 +97,11 @@ static void choose_next(struct cg_store *store) {
     if (cg_scrub_awaits_renewal(scrub, copyset == NULL)) {
         return;
     }
+    scrub->all_read = copyset == NULL;
+    if (copyset == NULL && cg_comparison_awaited(store)) {
+        cg_scrub_look_in(store, CHECKPOINT_POLL_NS);
+        return;
+    }
     if (copyset == NULL) {
         pass_over(store);
         return;
@@ -199,6 +204,9 @@ static void begin(struct cg_store *store) {
     scrub->renewal = (struct cg_scrub_renewal){0};
     store->bad->round++;
     store->bad->found = 0;
+    scrub->all_read = false;
+    scrub->differences.replaced = 0;
+    cg_comparison_begin(store);
     checkpoint_first(store);
     cg_log(CG_LOG_INFO, "scrub: pass started");
     cg_scrub_look_in(store, 0);
@@ -224,8 +232,11 @@ static bool checkpoint_runs(struct cg_store *store) {
     return scrub->checkpoints > 0;
 }
 
-static bool is_busy(const struct cg_store *store) {
-    return cg_ops_busy(store, 0) || cg_store_checkpointing(store);
+struct cg_scrub_view cg_scrub_view(const struct cg_store *store) {
+    return (struct cg_scrub_view){
+        .now_ns = cg_reactor_now(store->reactor),
+        .busy = cg_ops_busy(store, 0) || cg_store_checkpointing(store),
+    };
 }
 
 static void look(struct cg_timer *timer) {
@@ -241,10 +252,7 @@ static void look(struct cg_timer *timer) {
         cg_scrub_save(store);
         return;
     }
-    struct cg_scrub_view view = {
-        .now_ns = cg_reactor_now(store->reactor),
-        .busy = is_busy(store),
-    };
+    struct cg_scrub_view view = cg_scrub_view(store);
     bool known = scrub->pace.rate != 0 && (scrub->target.set || choose_known(store));
     uint64_t wait = known ? cg_scrub_pause(&scrub->pace, &view) : 0;
     if (known) {
@@ -327,6 +335,9 @@ void cg_scrub_start(struct cg_store *store) {
     struct cg_scrub *scrub = store->scrub;
     scrub->saved_change = 0; // replay may have repaired what was loaded
     scrub->recovery_until_ns = cg_reactor_now(store->reactor) + RECOVERY_LIMIT_NS;
+    if (scrub->differences.incomplete) {
+        cg_comparison_begin(store);
+    }
     checkpoint_first(store);
     cg_scrub_look_in(store, 0);
 }
@@ -372,5 +383,14 @@ void cg_scrub_stats(const struct cg_store *store, struct cg_scrub_stats *out) {
         .omitted = record->omitted,
         .bad_blocks = store->bad->count,
         .bad_blocks_more = store->bad->full,
+        .differing = cg_scrub_differences(store, NULL, 0),
+        .differing_more = store->scrub->differences.full,
+        .replaced = store->scrub->differences.replaced,
+        .uncompared = cg_comparison_left(store),
     };
+}
+
+uint32_t cg_scrub_differences(const struct cg_store *store, struct cg_difference *out,
+                              uint32_t max) {
+    return cg_differences_list(&store->scrub->differences, out, max);
 }

@@ -8,6 +8,7 @@
 #include <stdint.h>
 
 #include "chunkserver/copyset/state.h"
+#include "chunkserver/scrub/differences.h"
 
 int cg_scrub_create(struct cg_store *store); // 0 or -ENOMEM
 // Loads what the last process saved, before the log is replayed: replay forgets what it repairs.
@@ -41,7 +42,14 @@ struct cg_scrub_stats {
     uint32_t omitted;     // chunks that the last complete pass could not check or protect
     uint32_t bad_blocks;  // known now
     bool bad_blocks_more; // than can be listed
+    uint32_t differing;   // chunks that are known to differ from another replica
+    bool differing_more;  // than can be listed
+    uint32_t replaced;    // chunks that took the majority's content since the last pass began
+    uint32_t uncompared;  // copysets that have not been compared since then
 };
 void cg_scrub_stats(const struct cg_store *store, struct cg_scrub_stats *out);
+// As cg_differences_list.
+uint32_t cg_scrub_differences(const struct cg_store *store, struct cg_difference *out,
+                              uint32_t max);
 
 #endif

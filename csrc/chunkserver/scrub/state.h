@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
 // What only the files of this folder see: scrub.c (what comes next, and when) - list.c (the chunks
-// of a copyset) - chunk.c (one chunk) - read.c (one reading) - save.c (what outlives the process).
+// of a copyset) - chunk.c (one chunk) - read.c (one reading) - save.c (what outlives the process) -
+// comparison.c (the other replicas).
 // The decisions are in plan.h.
 #ifndef CG_CHUNKSERVER_SCRUB_STATE_H
 #define CG_CHUNKSERVER_SCRUB_STATE_H
@@ -78,6 +79,8 @@ struct cg_scrub {
     uint64_t checkpoint_until_ns;
     uint64_t recovery_until_ns; // the end of the wait for copysets to replay their logs
     struct cg_scrub_renewal renewal;
+    bool all_read; // the pass has only its comparison left
+    struct cg_differences differences;
     struct cg_scrub_target target;
     struct cg_chunk *chunk; // the target, referenced, while it is being read
     struct cg_scrub_read read;
@@ -108,6 +111,15 @@ void cg_scrub_set_position(struct cg_scrub *scrub, uint64_t group, uint64_t chun
                            uint32_t block);
 // The target is through, or given up.
 void cg_scrub_target_done(struct cg_store *store);
+struct cg_scrub_view cg_scrub_view(const struct cg_store *store);
+
+// ---- comparison.c
+// Makes all copysets due that have other replicas.
+void cg_comparison_begin(struct cg_store *store);
+// The pass is not over yet.
+bool cg_comparison_awaited(const struct cg_store *store);
+// How many copysets are due.
+uint32_t cg_comparison_left(const struct cg_store *store);
 
 // ---- list.c
 // Fills in scrub->ids: chunks of `copyset` from position.chunk_id on.

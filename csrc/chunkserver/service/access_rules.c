@@ -48,6 +48,7 @@ static const struct {
     {RAFT, "CopyChanges", CG_ROLE_CHUNKSERVER},
     {RAFT, "CopyEnd", CG_ROLE_CHUNKSERVER},
     {RAFT, "LogEntry", CG_ROLE_CHUNKSERVER},
+    {RAFT, "ChunkDigests", CG_ROLE_CHUNKSERVER},
 };
 
 // 0: the method has no rule.

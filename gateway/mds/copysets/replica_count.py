@@ -200,4 +200,6 @@ def _unsafe_to_remove(
                 f"chunkserver {server.id} has bad blocks, which need the other replicas for their "
                 "repair; see: copygate status"
             )
+        elif presence is not None and presence.scrub is not None and presence.scrub.differing:
+            return f"chunkserver {server.id} differs from other replicas; see: copygate status"
     return None

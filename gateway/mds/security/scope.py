@@ -116,6 +116,7 @@ def narrow_status(scope: Scope, status: cl.ClusterStatusResponse) -> None:
         server.ClearField("disk")
         if server.HasField("scrub"):
             _keep(server.scrub.bad, lambda block: allows(scope, block.volume, write=False))
+            _keep(server.scrub.differing, lambda chunk: allows(scope, chunk.volume, write=False))
 
 
 def _narrow_file_services(scope: Scope, status: cl.ClusterStatusResponse) -> None:

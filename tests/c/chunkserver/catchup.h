@@ -10,6 +10,7 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+#include "base/bytes.h"
 #include "base/clock.h"
 #include "base/log.h"
 #include "chunkserver/recovery/state.h"
@@ -119,6 +120,26 @@ static inline void require_copied(const struct replicamodel *model, uint64_t cop
 
 static inline void catch_up_with(struct replicamodel *model, uint64_t blocks, const char *when) {
     require_copied(model, blocks_to_catch_up(model), blocks, blocks, when);
+}
+
+struct kept_search {
+    struct simdisk *sim;
+    uint64_t stamp;
+};
+
+static inline int has_stamp(void *context, const char *name) {
+    const struct kept_search *search = context;
+    char path[128];
+    uint64_t length;
+    snprintf(path, sizeof(path), "kept/%s", name);
+    const uint8_t *data = simdisk_bytes(search->sim, path, &length);
+    return length == CG_BLOCK_SIZE && cg_get_u64(data) == search->stamp;
+}
+
+static inline bool is_kept(struct replicamodel *model, unsigned at, uint64_t stamp) {
+    struct kept_search search = {model->member[at].sim, stamp};
+    struct cg_disk *disk = simdisk_disk(search.sim);
+    return disk->ops->list(disk, "kept", has_stamp, &search) > 0;
 }
 
 static inline void print_line(void *context, enum cg_log_level level, const char *line) {

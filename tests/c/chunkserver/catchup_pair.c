@@ -5,7 +5,6 @@
 
 #include <fcntl.h>
 
-#include "base/bytes.h"
 #include "catchup.h"
 
 #define TRIMMED      (CHUNKS - 1) // chunks that the random load leaves alone
@@ -142,19 +141,6 @@ static void spoil(struct replicamodel *model, unsigned block, uint64_t snapshot)
     require(model, result == 0, "nothing to spoil");
 }
 
-static int has_stamp(void *stamp, const char *name) {
-    char path[128];
-    uint64_t length;
-    snprintf(path, sizeof(path), "kept/%s", name);
-    const uint8_t *data = simdisk_bytes(shared.member[away].sim, path, &length);
-    return length == CG_BLOCK_SIZE && cg_get_u64(data) == *(const uint64_t *)stamp;
-}
-
-static bool is_kept(struct replicamodel *model, uint64_t stamp) {
-    struct cg_disk *disk = simdisk_disk(model->member[away].sim);
-    return disk->ops->list(disk, "kept", has_stamp, &stamp) > 0;
-}
-
 // The holder's read has it repair the block. Wrong data ends the test.
 static bool becomes_readable(struct replicamodel *model, bool in_snapshot) {
     for (unsigned tries = 0; tries < 20; tries++) {
@@ -234,7 +220,8 @@ static void a_copy_keeps_the_last_good_block(uint64_t seed) {
     model_until(model, is_following, "it does not follow");
     bool has_proof = fate != OVERWRITTEN && fate != UNRECORDED;
     require(model,
-            becomes_readable(model, fate == IN_SNAPSHOT) || (!has_proof && is_kept(model, stamp)),
+            becomes_readable(model, fate == IN_SNAPSHOT) ||
+                (!has_proof && is_kept(model, away, stamp)),
             "the last good version of a block is lost");
     model_destroy(model);
 }

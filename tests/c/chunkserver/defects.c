@@ -58,6 +58,10 @@ static const char *const descriptions[CG_DEFECTS_END] = {
     [CG_DEFECT_RESCUED_BY_CHECKSUM] = "a copy takes an outdated block for the current one",
     [CG_DEFECT_OLD_BLOCK_NOT_KEPT] = "a copy destroys a block that it cannot prove current",
     [CG_DEFECT_OWN_LOG_DISCARDED] = "a copy discards the only good block with the replica's log",
+    [CG_DEFECT_SNAPSHOTS_NOT_COMPARED] = "the scrub compares only the present blocks",
+    [CG_DEFECT_WRITES_COMPARED] = "the scrub takes a concurrent write for a difference",
+    [CG_DEFECT_TIE_DECIDED] = "the scrub overwrites one of two replicas with the other",
+    [CG_DEFECT_OUTVOTED_NOT_KEPT] = "a repair destroys the outvoted block",
 };
 
 static bool passes(void (*run_seed)(uint64_t seed), uint64_t seed, enum cg_store_defect defect) {

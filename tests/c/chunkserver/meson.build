@@ -130,7 +130,8 @@ test('recovery', executable('test_recovery', 'test_recovery.c', 'dropped_stores.
 
 test('changes', executable('test_changes', 'test_changes.c',
   dependencies: [store_dep, cmocka_dep]), timeout: 60)
-test_catch_up = executable('test_catch_up', 'test_catch_up.c', 'catchup_pair.c', 'dropped_stores.c', 'defects.c',
+test_catch_up = executable('test_catch_up', 'test_catch_up.c', 'catchup_pair.c', 'catchup_scrub.c',
+  'dropped_stores.c', 'defects.c',
   catch_up_defect_sources, c_args: '-DCG_STORE_DEFECTS',
   objects: [replicamodel, sim], dependencies: recovery_dep)
 test('catch-up', test_catch_up, timeout: 300)

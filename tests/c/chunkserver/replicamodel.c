@@ -14,6 +14,7 @@
 #include "base/bytes.h"
 #include "base/clock.h"
 #include "base/crc32c.h"
+#include "chunkserver/chunks/digest.h"
 #include "chunkserver/peers/peers.h"
 #include "chunkserver/recovery/wire.h"
 #include "gateway/proto/recovery.pb.h"
@@ -1286,10 +1287,51 @@ static struct cg_chunk_info check_chunk(struct replicamodel *model, struct membe
     return reading.metadata;
 }
 
+struct digesting {
+    struct cg_copyset *copyset;
+    unsigned chunk;
+    bool answered, done;
+    uint64_t digest;
+};
+
+static void digested(void *user, const struct cg_read_result *result) {
+    static uint8_t digests[CG_DIGESTS_LENGTH];
+    struct digesting *asked = user;
+    asked->answered = true;
+    asked->done =
+        result->status == CG_STATUS(SUCCESS) || result->status == CG_STATUS(CHUNK_NOTEXIST);
+    if (asked->done) {
+        asked->digest = cg_chunk_digests(cg_chunk_find(asked->copyset, asked->chunk),
+                                         CG_SHOWS_PRESENT, digests);
+    }
+}
+
+uint64_t model_digest(struct replicamodel *model, unsigned at, unsigned chunk) {
+    struct digesting asked = {.copyset = model_copyset(&model->member[at]), .chunk = chunk};
+    struct cg_query query = {.copyset = asked.copyset,
+                             .chunk_id = chunk,
+                             .local = true,
+                             .done = digested,
+                             .user = &asked};
+    for (unsigned tries = 0;; tries++) {
+        asked.answered = false;
+        cg_store_read(asked.copyset->store, &query);
+        while (!asked.answered) {
+            model_turn(model);
+        }
+        if (asked.done) {
+            return asked.digest;
+        }
+        require(model, tries < 1000, "a chunk cannot be loaded");
+        read_again_later(model);
+    }
+}
+
 void model_check_equal(struct replicamodel *model) {
     model_until(model, all_applied, "the replicas do not become equal");
     for (unsigned chunk = 0; chunk < CHUNKS; chunk++) {
         struct cg_chunk_info first = {.id = UINT64_MAX};
+        uint64_t digest = 0;
         for (unsigned at = 0; at < MEMBERS; at++) {
             struct member *member = &model->member[at];
             if (member->store == NULL) {
@@ -1299,6 +1341,9 @@ void model_check_equal(struct replicamodel *model) {
             for (unsigned i = 0; i < model->snapshot_count; i++) {
                 (void)check_chunk(model, member, &model->snapshot[i], chunk);
             }
+            uint64_t own = model_digest(model, at, chunk);
+            digest = first.id == UINT64_MAX ? own : digest;
+            require(model, own == digest, "a scrub would find equal replicas different");
             first = first.id == UINT64_MAX ? here : first;
             require(model, memcmp(&here, &first, sizeof(here)) == 0,
                     "the metadata of a chunk differ");

@@ -163,6 +163,8 @@ cg_status model_look_back(struct replicamodel *model, unsigned at, unsigned snap
 
 // ---- Checks
 
+// What the scrub compares of a member's chunk.
+uint64_t model_digest(struct replicamodel *model, unsigned at, unsigned chunk);
 // All members that are up have applied all, and have the same: what is expected.
 void model_check_equal(struct replicamodel *model);
 

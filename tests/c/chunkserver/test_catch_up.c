@@ -8,6 +8,7 @@
 #include "base/clock.h"
 #include "catchup.h"
 #include "catchup_pair.h"
+#include "catchup_scrub.h"
 #include "defects.h"
 
 #define SEEDS_DEFAULT 12U
@@ -327,17 +328,22 @@ static void run_seed(uint64_t seed) {
     }
     changed_blocks_are_copied_whatever_fails(seed);
     pair_run_seed(seed);
+    scrub_run_seed(seed);
 }
 
 int main(int argc, char **argv) {
     if (argc > 1 && strcmp(argv[1], "--defects") == 0) {
         bool found = defects_are_found(changed_blocks_are_copied_whatever_fails,
                                        DEFECTS_OF_CATCHING_UP, DEFECTS_OF_VERSIONS);
-        found = defects_are_found(pair_run_seed, DEFECTS_OF_PAIRS, CG_DEFECTS_END) && found;
+        found = defects_are_found(pair_run_seed, DEFECTS_OF_PAIRS, DEFECTS_OF_SCRUBS) && found;
+        found = defects_are_found(scrub_run_seed, DEFECTS_OF_SCRUBS, CG_DEFECTS_END) && found;
         return found ? 0 : 1;
     }
     if (argc > 1 && strcmp(argv[1], "--pair") == 0) {
         return run_seeds(argc - 1, argv + 1, SEEDS_DEFAULT, pair_run_seed);
+    }
+    if (argc > 1 && strcmp(argv[1], "--scrub") == 0) {
+        return run_seeds(argc - 1, argv + 1, SEEDS_DEFAULT, scrub_run_seed);
     }
     return run_seeds(argc, argv, SEEDS_DEFAULT, run_seed);
 }

@@ -19,6 +19,8 @@
 #define MIB  (1U << 20)
 #define WEEK UINT64_C(604800)
 
+static struct cg_differences differences, differences_again;
+
 static struct cg_scrub_decision decide(const struct cg_scrub_record *record, uint64_t rate) {
     struct cg_scrub_pace pace = {.rate = rate, .period_s = WEEK};
     struct cg_scrub_view view = {0};
@@ -46,8 +48,8 @@ static void the_period_goes_on_after_a_restart(void **state) {
     static struct cg_bad_blocks bad;
     struct cg_scrub_record record = {.started_s = 1, .age_s = WEEK - 10, .counted_ns = 1};
     struct cg_scrub_record again = {0};
-    size_t length = cg_scrub_encode(&record, &bad, file);
-    assert_int_equal(0, cg_scrub_decode(file, length, &again, &bad));
+    size_t length = cg_scrub_encode(&record, &bad, &differences, file);
+    assert_int_equal(0, cg_scrub_decode(file, length, &again, &bad, &differences_again));
     cg_scrub_count(&again, 400 * WEEK * CG_NS_PER_S); // another run's clock
     assert_int_equal(CG_SCRUB_REST, decide(&again, MIB).step);
     cg_scrub_count(&again, (400 * WEEK + 10) * CG_NS_PER_S);
@@ -185,15 +187,40 @@ static void what_is_saved_comes_back(void **state) {
         int result = cg_bad_blocks_add(&bad, &block);
         assert_int_equal(i < CG_BAD_BLOCKS_MAX ? 0 : -ENOSPC, result);
     }
-    size_t length = cg_scrub_encode(&record, &bad, file);
+    for (uint32_t i = 0; i <= CG_DIFFERENCES_MAX; i++) {
+        struct cg_difference found = {1, i, 8, 4095, 4096 - i, i % 2 == 0, i % 3 == 0, 0, 0};
+        assert_int_equal(i < CG_DIFFERENCES_MAX, cg_differences_put(&differences, &found) != NULL);
+    }
+    size_t length = cg_scrub_encode(&record, &bad, &differences, file);
     assert_in_range(length, 1, CG_SCRUB_FILE_MAX);
     struct cg_scrub_record again = {0};
-    assert_int_equal(0, cg_scrub_decode(file, length, &again, &bad_again));
+    assert_int_equal(0, cg_scrub_decode(file, length, &again, &bad_again, &differences_again));
     assert_memory_equal(&record, &again, sizeof(record));
     assert_int_equal(bad.count, bad_again.count);
     assert_true(bad_again.full);
     assert_int_equal(CG_BAD_BLOCKS_MAX, bad_again.found);
     assert_memory_equal(bad.item, bad_again.item, sizeof(bad.item));
+    assert_int_equal(CG_DIFFERENCES_MAX, cg_differences_list(&differences_again, NULL, 0));
+    assert_true(differences_again.full && !differences_again.incomplete);
+    for (uint32_t i = 0; i < CG_DIFFERENCES_MAX; i++) {
+        assert_memory_equal(&differences.item[i], &differences_again.item[i],
+                            offsetof(struct cg_difference, majority) + 1);
+    }
+    differences = (struct cg_differences){0};
+}
+
+static void a_comparison_is_due_after_an_upgrade(void **state) {
+    (void)state;
+    static uint8_t file[CG_SCRUB_FILE_MAX];
+    static struct cg_bad_blocks bad;
+    struct cg_scrub_record record = {.started_s = 1};
+    cg_bad_blocks_add(&bad, &(struct cg_bad_block){.group = 1, .chunk_id = 2, .block = 3});
+    size_t length = cg_scrub_encode(&record, &bad, &differences, file) - 32;
+    cg_put_u32(file + 12, 0);
+    cg_seal(file, length, cg_get_u64(file), 2);
+    assert_int_equal(0, cg_scrub_decode(file, length, &record, &bad, &differences_again));
+    assert_true(bad.count == 1 && differences_again.count == 0 && differences_again.incomplete);
+    assert_int_equal(CG_SCRUB_REST, decide(&record, MIB).step);
 }
 
 static void a_new_pass_begins_after_an_upgrade(void **state) {
@@ -204,14 +231,14 @@ static void a_new_pass_begins_after_an_upgrade(void **state) {
     for (unsigned i = 0; i < 3; i++) {
         struct cg_scrub_record record = {
             .running = i > 0, .request = i == 2 ? 5 : 0, .position = {1, 2, 3}, .started_s = 1};
-        size_t length = cg_scrub_encode(&record, &bad, file);
+        size_t length = cg_scrub_encode(&record, &bad, &differences, file) - 32;
         cg_put_u32(file + 12, 0);
         cg_seal(file, length, cg_get_u64(file), 1);
-        assert_int_equal(0, cg_scrub_decode(file, length, &record, &bad));
+        assert_int_equal(0, cg_scrub_decode(file, length, &record, &bad, &differences_again));
         assert_int_equal(1, bad.count);
         // The pass stays due if the chunkserver stops before it begins.
-        length = cg_scrub_encode(&record, &bad, file);
-        assert_int_equal(0, cg_scrub_decode(file, length, &record, &bad));
+        length = cg_scrub_encode(&record, &bad, &differences, file);
+        assert_int_equal(0, cg_scrub_decode(file, length, &record, &bad, &differences_again));
         assert_int_equal(CG_SCRUB_BEGIN, decide(&record, MIB).step);
         cg_scrub_begin(&record, 2);
         assert_int_equal(i == 2 ? 5 : 0, record.request);
@@ -227,15 +254,17 @@ static void a_damaged_file_changes_nothing(void **state) {
     struct cg_scrub_record record = {.running = true, .request = 3};
     struct cg_bad_block block = {.group = 1, .chunk_id = 2, .block = 3};
     cg_bad_blocks_add(&bad, &block);
-    size_t length = cg_scrub_encode(&record, &bad, file);
+    size_t length = cg_scrub_encode(&record, &bad, &differences, file);
     struct cg_scrub_record found = {.request = 42};
     static struct cg_bad_blocks found_bad;
     for (size_t cut = 0; cut < length; cut++) {
-        assert_int_equal(-EBADMSG, cg_scrub_decode(file, cut, &found, &found_bad));
+        assert_int_equal(-EBADMSG,
+                         cg_scrub_decode(file, cut, &found, &found_bad, &differences_again));
     }
     for (size_t i = 0; i < length * 8; i++) {
         file[i / 8] ^= (uint8_t)(1U << i % 8);
-        assert_int_equal(-EBADMSG, cg_scrub_decode(file, length, &found, &found_bad));
+        assert_int_equal(-EBADMSG,
+                         cg_scrub_decode(file, length, &found, &found_bad, &differences_again));
         file[i / 8] ^= (uint8_t)(1U << i % 8);
     }
     assert_int_equal(42, found.request);
@@ -280,6 +309,7 @@ int main(void) {
         cmocka_unit_test(a_slow_disk_has_half_of_its_time_for_others),
         cmocka_unit_test(under_load_it_goes_on_at_an_eighth),
         cmocka_unit_test(what_is_saved_comes_back),
+        cmocka_unit_test(a_comparison_is_due_after_an_upgrade),
         cmocka_unit_test(a_new_pass_begins_after_an_upgrade),
         cmocka_unit_test(a_damaged_file_changes_nothing),
         cmocka_unit_test(bad_blocks_are_known_once_and_cleared_by_range),

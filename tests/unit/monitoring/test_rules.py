@@ -128,6 +128,7 @@ CASES = {
     "CopygateDiskFailing": {SMART.format("worn"): "_x30 1x30"},
     "CopygateDiskNearlyFull": {f"copygate_chunkserver_room_bytes{{{DISK}}}": "50x30 9x30"},
     "CopygateBadBlocks": {f"copygate_chunkserver_bad_blocks{{{DISK}}}": "0x20 1x40"},
+    "CopygateReplicasDiffer": {f"copygate_chunkserver_differing_chunks{{{DISK}}}": "0x20 1x40"},
     "CopygateDiskSlow": {f'{WAL}le="0.2"}}': "0+100x30 3000+50x30"},
     "CopygateReplicaBehind": {LAG: "5x30 20000x30"},
     "CopygateForeignTraffic": {REFUSED: "7x55 9x5"},
