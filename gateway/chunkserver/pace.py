@@ -7,6 +7,7 @@ Time is counted in checks, so that a pause of this process does not count agains
 
 import asyncio
 import contextlib
+import itertools
 import logging
 import os
 import resource
@@ -21,8 +22,9 @@ log = logging.getLogger("gateway.chunkserver")
 
 FILE = "probe"
 CHECK_S = 0.5
-REST_CHECKS = 6
-"""Between the probes of a quick disk."""
+REST_CHECKS = (1, 6)
+"""Between the probes of a quick disk, in turn. A disk that stalls periodically releases a probe at
+the end of a stall, so with long rests alone, each probe could meet only the end of the next one."""
 LATE_CHECKS = 2
 """A probe that is pending at so many checks is late, and all of them count against the disk."""
 SLOW_SCORE = 20
@@ -79,11 +81,11 @@ class Probes:
 
     async def run(self) -> None:
         """Runs until it is cancelled."""
-        while True:
+        for rest_checks in itertools.cycle(REST_CHECKS):
             if self._is_wanted() or self.pace.value == cl.PACE_SLOW:
                 await self._probe()
             is_quick = self.pace.value == cl.PACE_QUICK
-            await asyncio.sleep(CHECK_S * (REST_CHECKS if is_quick else 1))
+            await asyncio.sleep(CHECK_S * (rest_checks if is_quick else 1))
 
     async def _probe(self) -> None:
         probe = asyncio.get_running_loop().run_in_executor(None, self._write)

@@ -4,6 +4,7 @@
 import asyncio
 import os
 import threading
+from types import SimpleNamespace
 
 import pytest
 from gateway.proto.cluster_pb2 import PACE_DOUBTFUL, PACE_QUICK, PACE_SLOW
@@ -75,3 +76,29 @@ async def test_probes_time_the_real_write_and_ignore_its_errors(tmp_path, monkey
     finally:
         responds.set()
         running.cancel()
+
+
+@pytest.mark.parametrize("period_s", [1.7, 3.03, 3.3, 3.9])
+async def test_disk_that_stalls_periodically_is_slow_in_any_phase(tmp_path, monkeypatch, period_s):
+    """Writes end only at the end of a period. The clock is simulated."""
+
+    async def sleep(seconds):
+        disk.now_s += seconds
+        if disk.now_s > 25:
+            raise TimeoutError
+
+    async def probe():
+        write_s = (phase_s - disk.now_s) % period_s
+        end_s = disk.now_s + write_s
+        disk.run(CHECK_S / 2, write_s)
+        disk.now_s = end_s
+
+    monkeypatch.setattr(pace, "asyncio", SimpleNamespace(sleep=sleep))
+    for phase_s in (period_s * tenth / 10 for tenth in range(10)):
+        disk, probes = Disk(), Probes(tmp_path, lambda: True, lambda: None)
+        disk.pace = probes.pace
+        disk.run(CHECK_S, 0)
+        monkeypatch.setattr(probes, "_probe", probe)
+        with pytest.raises(TimeoutError):
+            await probes.run()
+        assert probes.pace.value == PACE_SLOW, phase_s
