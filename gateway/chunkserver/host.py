@@ -71,6 +71,8 @@ REPORT_GAP_S = 0.05
 TAKEN_S = 8.0
 HUNG_S = 60.0
 """A disk that hangs for so long stops the heartbeats, so that its replicas are rebuilt in time."""
+UNPROBED_HUNG_S = 20.0
+"""The same where no probe reports the disk. A slow disk needs seconds for each of two syncs."""
 SCRUB_RATE = 16 << 20
 SCRUB_PERIOD_S = 7 * 86400
 
@@ -463,12 +465,13 @@ class Host:
             self._chores = background.start(self._do_chores(response), "the task for MDS requests")
 
     async def _save_mark(self) -> None:
-        """The heartbeats must go on meanwhile to report a slow disk, where it is probed."""
+        """The heartbeats must go on meanwhile: a silent leader counts as none."""
         if self._saving is None or self._saving.done():
             saving = asyncio.to_thread(self._mds_mark.save)
             self._saving = background.start(saving, "the task that saves the mark of the MDS")
             self._saving_since_s = time.monotonic()
-        if not self._asking.is_allowed or time.monotonic() - self._saving_since_s >= HUNG_S:
+        hung_s = HUNG_S if self._asking.is_allowed else UNPROBED_HUNG_S
+        if time.monotonic() - self._saving_since_s >= hung_s:
             await asyncio.wait([self._saving])
 
     def _tell_space(self, space: cluster_pb2.SpaceReport) -> None:

@@ -673,6 +673,33 @@ async def test_heartbeats_go_on_while_a_replica_is_deleted(tmp_path, caplog):
     assert not [r for r in caplog.records if r.levelno >= logging.WARNING]
 
 
+async def test_heartbeats_go_on_while_the_mark_is_saved_until_the_disk_hangs(tmp_path, monkeypatch):
+    class MarkingMds(ScriptedMds):
+        async def heartbeat(self, request):
+            response = await super().heartbeat(request)
+            response.mds_mark.revision, response.mds_mark.nonce = len(self.heard), 1
+            return response
+
+    mds, synced, saved_after = MarkingMds(), threading.Event(), []
+
+    def write(*_):
+        synced.wait(LIMIT_S)
+        saved_after.append(len(mds.heard))
+
+    monkeypatch.setattr(MdsMark, "_write", write)
+    async with running(mds, Engine(), tmp_path):
+        try:
+            await eventually(lambda: len(mds.heard) > 3)
+            assert not saved_after
+            monkeypatch.setattr("gateway.chunkserver.host.UNPROBED_HUNG_S", 0)
+            heard = len(mds.heard)
+            await asyncio.sleep(0.2)
+            assert len(mds.heard) <= heard + 1
+        finally:
+            synced.set()
+        await eventually(lambda: len(mds.heard) > heard + 3)
+
+
 async def test_a_new_leader_is_reported_at_once(tmp_path: Path) -> None:
     mds, engine = ScriptedMds(), Engine()
     mds.interval_ms = NEVER_MS
