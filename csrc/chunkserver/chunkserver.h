@@ -196,9 +196,12 @@ void cg_chunkserver_hold_back(struct cg_chunkserver *server, uint64_t bytes);
 // The known bad blocks, at most `max`; returns how many were copied.
 uint32_t cg_chunkserver_bad_blocks(struct cg_chunkserver *server, struct cg_bad_block *out,
                                    uint32_t max);
-// The same for the chunks that differ from another replica.
-uint32_t cg_chunkserver_differences(struct cg_chunkserver *server, struct cg_difference *out,
-                                    uint32_t max);
+// The chunks that differ from another replica, or are suspected to; returns how many.
+uint32_t cg_chunkserver_differences(struct cg_chunkserver *server,
+                                    struct cg_difference out[CG_DIFFERENCES_MAX]);
+// Each of them waits for the snapshots of its volume.
+void cg_chunkserver_tell_snapshots(struct cg_chunkserver *server, uint64_t file_id,
+                                   const struct cg_snapshot_list *snapshots);
 
 struct cg_chunkserver_stats {
     uint64_t reads, writes, others, overloads, errors;

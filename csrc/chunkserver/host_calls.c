@@ -268,21 +268,38 @@ uint32_t cg_chunkserver_bad_blocks(struct cg_chunkserver *server, struct cg_bad_
 
 struct differences {
     struct cg_difference *out;
-    uint32_t max;
     uint32_t count;
 };
 
 static void collect_differences(struct cg_host_call *call) {
     struct differences *chunks = call->with;
-    chunks->count = cg_scrub_differences(call->server->store, chunks->out, chunks->max);
+    const struct cg_differences *table = cg_scrub_differences(call->server->store);
+    chunks->count = table->count;
+    memcpy(chunks->out, table->item, table->count * sizeof(table->item[0]));
     cg_host_finish(call);
 }
 
-uint32_t cg_chunkserver_differences(struct cg_chunkserver *server, struct cg_difference *out,
-                                    uint32_t max) {
-    struct differences chunks = {.out = out, .max = max};
+uint32_t cg_chunkserver_differences(struct cg_chunkserver *server,
+                                    struct cg_difference out[CG_DIFFERENCES_MAX]) {
+    struct differences chunks = {.out = out};
     cg_host_call(server, collect_differences, &chunks);
-    return chunks.count < max ? chunks.count : max;
+    return chunks.count;
+}
+
+struct told_snapshots {
+    uint64_t file_id;
+    const struct cg_snapshot_list *snapshots;
+};
+
+static void tell_snapshots(struct cg_host_call *call) {
+    const struct told_snapshots *told = call->with;
+    cg_differences_tell(cg_scrub_differences(call->server->store), told->file_id, told->snapshots);
+    cg_host_finish(call);
+}
+
+void cg_chunkserver_tell_snapshots(struct cg_chunkserver *server, uint64_t file_id,
+                                   const struct cg_snapshot_list *snapshots) {
+    cg_host_call(server, tell_snapshots, &(struct told_snapshots){file_id, snapshots});
 }
 
 static uint32_t count_leaders(struct cg_store *store) {

@@ -18,6 +18,7 @@ from gateway.chunkserver.files import sync_folder
 from gateway.mds.store import Space
 from gateway.mds.store.seal import seal, unseal
 from gateway.proto import cluster_pb2 as cl
+from gateway.proto import store_pb2 as st
 
 log = logging.getLogger("gateway.chunkserver")
 
@@ -87,6 +88,21 @@ class DescriptionFile:
                     if size >= PAGE_BYTES:
                         break
         return page
+
+    def snapshots(self, file_id: int) -> list[int] | None:
+        """The numbers of a volume's snapshots, ascending. None unless the copy is complete."""
+        if self.mark is None:
+            return None
+        first, end = (bytes([Space.SNAPSHOTS]) + n.to_bytes(8) for n in (file_id, file_id + 1))
+        query = "SELECT name, value FROM records WHERE name > ? AND name < ? ORDER BY name"
+        with self._opened() as db:
+            if db.in_transaction:
+                return None
+            records = [
+                st.SnapshotRecord.FromString(_verified(name[0], name[1:], value))
+                for name, value in db.execute(query, (first, end)).fetchall()
+            ]
+        return [record.number for record in records if not record.deleting]
 
     def close(self) -> None:
         with self._lock:

@@ -42,6 +42,16 @@ class Descriptions:
         if self.mark is not None:
             self._hear(self.mark)
 
+    def snapshots(self, file_id: int) -> list[int] | None:
+        """The numbers of a volume's snapshots, ascending; None if they are not known. Blocks."""
+        if not file_id or self._failing:
+            return None
+        try:
+            return self._file.snapshots(file_id)
+        except (sqlite3.Error, OSError) as error:
+            log.debug("cannot read the volume descriptions: %s", error)
+            return None
+
     def note_heartbeat(self, response: cl.HeartbeatResponse) -> None:
         """Only an MDS that serves, and that keeps descriptions, is asked for them."""
         if response.mds_mark.HasField("described"):

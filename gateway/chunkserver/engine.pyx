@@ -170,6 +170,7 @@ cdef extern from "chunkserver/scrub/scrub.h" nogil:
         bint bad_blocks_more
         uint32_t differing
         bint differing_more
+        uint32_t suspects
         uint32_t replaced
         uint32_t uncompared
 
@@ -181,6 +182,15 @@ cdef extern from "chunkserver/scrub/scrub.h" nogil:
         uint32_t count
         bint present
         bint majority
+
+    enum:
+        CG_DIFFERENCES_MAX
+        CG_REGIONS_MAX
+
+    struct cg_snapshot_list:
+        bint known
+        uint32_t count
+        uint32_t number[CG_REGIONS_MAX]
 
 
 cdef extern from "chunkserver/chunks/bad_blocks.h" nogil:
@@ -372,7 +382,9 @@ cdef extern from "chunkserver/chunkserver.h" nogil:
     int cg_chunkserver_epochs(
         cg_chunkserver *server, uint32_t pool, uint32_t copyset, cg_epoch *out, uint32_t max)
     uint32_t cg_chunkserver_bad_blocks(cg_chunkserver *server, cg_bad_block *out, uint32_t max)
-    uint32_t cg_chunkserver_differences(cg_chunkserver *server, cg_difference *out, uint32_t max)
+    uint32_t cg_chunkserver_differences(cg_chunkserver *server, cg_difference *out)
+    void cg_chunkserver_tell_snapshots(cg_chunkserver *server, uint64_t file_id,
+                                       const cg_snapshot_list *snapshots)
     char *cg_chunkserver_metrics(cg_chunkserver *server)
     void cg_chunkserver_stats_of "cg_chunkserver_stats"(
         cg_chunkserver *server, cg_chunkserver_stats_t *out)
@@ -1006,6 +1018,7 @@ cdef class Chunkserver:
                 bad_blocks_more=s.scrub.bad_blocks_more,
                 differing=s.scrub.differing,
                 differing_more=s.scrub.differing_more,
+                suspects=s.scrub.suspects,
                 replaced=s.scrub.replaced,
                 uncompared=s.scrub.uncompared,
             ),
@@ -1094,12 +1107,12 @@ cdef class Chunkserver:
         ]
 
     def differences(self) -> list[Difference]:
-        """The chunks that are known to differ from another replica, at most 64 of them."""
-        cdef cg_difference found[64]
+        """The chunks that are known or suspected to differ from another replica."""
+        cdef cg_difference found[CG_DIFFERENCES_MAX]
         cdef uint32_t count
         cdef cg_chunkserver *server = self._enter()
         with nogil:
-            count = cg_chunkserver_differences(server, found, 64)
+            count = cg_chunkserver_differences(server, found)
         self._leave(0)
         return [
             Difference(
@@ -1114,6 +1127,19 @@ cdef class Chunkserver:
             )
             for i in range(count)
         ]
+
+    def tell_snapshots(self, file_id: int, numbers: Sequence[int] | None) -> None:
+        """Lets the volume's `differences` be compared. `numbers` are ascending; None: not known."""
+        cdef uint64_t c_file_id = file_id
+        cdef cg_snapshot_list snapshots
+        snapshots.known = numbers is not None and len(numbers) <= CG_REGIONS_MAX
+        snapshots.count = len(numbers) if snapshots.known else 0
+        for i in range(CG_REGIONS_MAX):
+            snapshots.number[i] = numbers[i] if i < snapshots.count else 0
+        cdef cg_chunkserver *server = self._enter()
+        with nogil:
+            cg_chunkserver_tell_snapshots(server, c_file_id, &snapshots)
+        self._leave(0)
 
     def inventory(self, pool: int, copyset: int, start: int) -> tuple[list[Chunk], int]:
         """Some chunks of a copyset that this server leads, from the id ``start`` on, and where the

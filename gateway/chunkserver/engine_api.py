@@ -35,10 +35,15 @@ class Scrub(NamedTuple):
     replaced: int = 0
     uncompared: int = 0
     """These four are as in ScrubReport of cluster.proto."""
+    suspects: int = 0
+    """Chunks that may differ, which depends on the snapshots that their volumes have."""
 
 
 class Difference(NamedTuple):
-    """A chunk that differs from another replica, as DifferingChunk of cluster.proto."""
+    """A chunk that differs from another replica, as DifferingChunk of cluster.proto.
+
+    A suspect has no `blocks`.
+    """
 
     logical_pool_id: int
     copyset_id: int
@@ -300,6 +305,8 @@ class Engine(Protocol):
     def bad_blocks(self) -> list[BadBlock]: ...
 
     def differences(self) -> list[Difference]: ...
+
+    def tell_snapshots(self, file_id: int, numbers: Sequence[int] | None) -> None: ...
     def inventory(self, pool: int, copyset: int, start: int) -> tuple[list[Chunk], int]: ...
     def epochs(self, pool: int, copyset: int) -> tuple[dict[int, int], list[tuple[int, int]]]: ...
     def stop(self) -> None: ...

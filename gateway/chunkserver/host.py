@@ -493,7 +493,10 @@ class Host:
     def _look(self) -> tuple[Stats, list[Copyset], cluster_pb2.ScrubReport]:
         stats = self._engine.stats()
         bad = self._engine.bad_blocks() if stats.scrub.bad_blocks else ()
-        differences = self._engine.differences() if stats.scrub.differing else ()
+        listed = stats.scrub.differing or stats.scrub.suspects
+        differences = self._engine.differences() if listed else ()
+        for file_id in {one.file_id for one in differences}:
+            self._engine.tell_snapshots(file_id, self._descriptions.snapshots(file_id))
         copysets = self._engine.copysets()
         if not stats.disk_error:
             self._sizes.measure(copysets)

@@ -2,6 +2,7 @@
 """What a chunkserver reports, as the messages of its heartbeat."""
 
 from collections.abc import Iterable
+from itertools import islice
 from typing import cast
 
 from gateway.proto import cluster_pb2 as cl
@@ -11,6 +12,8 @@ lazy from gateway.chunkserver.engine_api import BadBlock, Copyset, Difference, S
 LEADER = "leader"
 RETIRED = "retired"
 ASKING_MAX_S = 3600
+LISTED = 64
+"""Differing chunks in a heartbeat."""
 NEARLY_FULL = 0.1
 """Of the disk, or of its inodes, is left."""
 
@@ -71,6 +74,7 @@ def scrub_report(
 ) -> cl.ScrubReport:
     """How far the scrub is, and some of the bad blocks and differences that are known."""
     scrub = stats.scrub
+    proven = (one for one in differences if one.blocks)
     report = cl.ScrubReport(
         rate=scrub.rate,
         running=scrub.running,
@@ -87,7 +91,7 @@ def scrub_report(
         bad_blocks_more=scrub.bad_blocks_more,
         differing_chunks=scrub.differing,
         differing_more=scrub.differing_more,
-        differing=[cl.DifferingChunk(**one._asdict()) for one in differences],
+        differing=[cl.DifferingChunk(**one._asdict()) for one in islice(proven, LISTED)],
         replaced_chunks=scrub.replaced,
         uncompared_copysets=scrub.uncompared,
     )

@@ -251,8 +251,8 @@ def _differences(status: Status) -> Iterator[str]:
         )
     if tied:
         yield (
-            "if the replicas of a volume's snapshots differ, flatten their clones, and delete "
-            "the snapshots, the oldest first, until this succeeds: copygate scrub --wait"
+            "do not rely on the snapshots and clones of the volumes below; when you have deleted "
+            "the snapshots that hold those blocks, compare again: copygate scrub --wait"
         )
 
 

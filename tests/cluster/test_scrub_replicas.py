@@ -5,7 +5,7 @@ import os
 import struct
 
 import pytest
-from support.advice import await_health, follow_advice
+from support.advice import advised, await_health
 from support.cells import default_layout
 from support.waiting import wait_until
 from support.writer import Writer
@@ -89,8 +89,8 @@ def test_a_wrong_snapshot_block_is_repaired_by_the_majority_under_load(stack_fac
     stack.chunkservers[1].start()
     [path] = odd.glob("chunks/*/chunk_*")
     assert _holds(odd, WRONG)
-    stack.create_volume("busy", "64M")
-    writer = Writer(stack.gateway("busy").uri, default_layout(64 * MIB), seed=3).start()
+    stack.create_volume("busy", "1G")
+    writer = Writer(stack.gateway("busy").uri, default_layout(1024 * MIB), seed=3).start()
     wait_until(lambda: writer.stats.acknowledged > 50, "load")
 
     assert "replaced 1 chunks" in stack.copygate("scrub", "--wait").stdout
@@ -128,7 +128,7 @@ def test_two_replicas_that_differ_are_reported_after_an_upgrade_and_kept(stack_f
     assert _holds(odd, WRONG)
     assert _holds(stack.data_folders[0], OLD)
 
+    [advice] = advised(stack, "scrub --wait")
     stack.copygate("snapshot", "delete", "disk@before")
-    wait_until(lambda: not _holds(odd, WRONG), "the deletion")
-    follow_advice(stack, "scrub --wait")
+    stack.copygate(*advice)
     await_health(stack)

@@ -11,10 +11,18 @@
 #define CG_DIGEST_SIZE    8U
 #define CG_DIGESTS_LENGTH (CG_BLOCKMAP_BLOCKS * CG_DIGEST_SIZE)
 
+// The snapshots that a volume has. Equal replicas can differ in what other numbers would show,
+// because a copy applies entries again to versions that were already pruned.
+struct cg_snapshot_list {
+    bool known; // otherwise every number counts
+    uint32_t count;
+    uint32_t number[CG_REGIONS_MAX]; // ascending
+};
+
 // Writes the digest of each block of a READY chunk, and returns a digest of them all. They cover
 // the snapshots up to `limit`; CG_SHOWS_PRESENT covers all, and the volume. A chunk that does not
 // exist has the digests of one that has only holes.
-uint64_t cg_chunk_digests(const struct cg_chunk *chunk, uint64_t limit,
-                          uint8_t out[CG_DIGESTS_LENGTH]);
+uint64_t cg_chunk_digests(const struct cg_chunk *chunk, const struct cg_snapshot_list *snapshots,
+                          uint64_t limit, uint8_t out[CG_DIGESTS_LENGTH]);
 
 #endif

@@ -12,6 +12,8 @@
 #include "chunkserver/peers/peers.h"
 #include "chunkserver/recovery/state.h"
 
+_Static_assert(sizeof((copygate_CopyRequest){0}.listed) == 4 * CG_REGIONS_MAX, "a list fits");
+
 #define ROUNDS_MAX 8U
 #define POLL_NS    (2 * CG_NS_PER_MS)
 #define WAIT_NS    (5 * CG_NS_PER_S) // for entries to arrive here
@@ -72,7 +74,7 @@ static void decided(struct cg_compare *compare) {
     uint32_t winner = cg_vote_winner(vote);
     vote->found.majority = winner < vote->voters;
     cg_comparison_done(&compare->what, &vote->found);
-    if (winner == 0 || !vote->found.majority) {
+    if (compare->what.of_pass || winner == 0 || !vote->found.majority) {
         release(compare);
         return;
     }
@@ -163,6 +165,7 @@ static void answered(struct cg_replica_call *call) {
 }
 
 static void ask(struct cg_compare *compare) {
+    const struct cg_snapshot_list *snapshots = &compare->what.snapshots;
     struct cg_replica_call *call = &compare->call;
     call->request = (copygate_CopyRequest){
         .has_index = true,
@@ -175,7 +178,13 @@ static void ask(struct cg_compare *compare) {
         .digest = compare->digest,
         .has_differs = true,
         .differs = compare->what.differed,
+        .has_file_id = true,
+        .file_id = compare->what.file_id,
+        .has_only_listed = true,
+        .only_listed = snapshots->known,
+        .listed_count = (pb_size_t)snapshots->count,
     };
+    memcpy(call->request.listed, snapshots->number, sizeof(snapshots->number));
     call->iov[0] = (struct iovec){compare->vote.digests[compare->at], CG_DIGESTS_LENGTH};
     call->iovcnt = !compare->confirming;
     call->done = answered;
@@ -196,8 +205,9 @@ static void loaded(void *user, const struct cg_read_result *result) {
         return;
     }
     struct cg_chunk *chunk = cg_chunk_find(copyset, compare->what.chunk_id);
-    compare->digest = cg_chunk_digests(chunk, compare->limit, compare->vote.digests[0]);
-    compare->vote.found.file_id = chunk->file_id;
+    compare->digest =
+        cg_chunk_digests(chunk, &compare->what.snapshots, compare->limit, compare->vote.digests[0]);
+    compare->vote.found.file_id = compare->what.of_pass ? chunk->file_id : compare->what.file_id;
     if (chunk->exists && cg_chunk_table_find(&copyset->table, chunk->id) == NULL) {
         cg_chunk_mark_dirty(chunk); // a crash has come between its copy and the checkpoint
     }

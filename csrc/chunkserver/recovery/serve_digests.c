@@ -2,6 +2,7 @@
 //
 // The digests of a chunk here, for this replica's comparison and for those of the others.
 #include <stdlib.h>
+#include <string.h>
 
 #include "chunkserver/recovery/state.h"
 
@@ -18,34 +19,30 @@ void cg_digests_load(struct cg_copyset *copyset, uint64_t chunk_id,
     cg_store_read(copyset->store, &query);
 }
 
-// In a request's scratch space.
 struct question {
+    struct cg_server_request *request;
     struct cg_copyset *copyset;
-    uint64_t chunk_id;
-    uint64_t limit;
-    uint64_t digest;
-    bool differs;
+    copygate_CopyRequest asked;
     bool cached; // the chunk was in memory before
 };
-_Static_assert(sizeof(struct question) <= CG_SERVER_SCRATCH, "it fits into the scratch");
 
-static struct question *question_of(struct cg_server_request *request) {
-    return (struct question *)(void *)request->scratch;
-}
-
-static void answer(struct cg_server_request *request) {
-    const struct question *asked = question_of(request);
+static void answer(const struct question *question) {
+    struct cg_server_request *request = question->request;
+    const copygate_CopyRequest *asked = &question->asked;
     struct cg_parcel *parcel = cg_parcel_make(CG_DIGESTS_LENGTH, NULL);
     if (parcel == NULL) {
         cg_replica_answer(request, CG_REPLY(LATER));
         return;
     }
-    struct cg_chunk *chunk = cg_chunk_find(asked->copyset, asked->chunk_id);
-    bool same = cg_chunk_digests(chunk, asked->limit, parcel->bytes) == asked->digest;
+    struct cg_snapshot_list snapshots = {.known = asked->only_listed, .count = asked->listed_count};
+    memcpy(snapshots.number, asked->listed, sizeof(snapshots.number));
+    struct cg_chunk *chunk = cg_chunk_find(question->copyset, asked->chunk_id);
+    bool same =
+        cg_chunk_digests(chunk, &snapshots, asked->snapshot, parcel->bytes) == asked->digest;
     if (!same && asked->differs) {
-        cg_comparison_suspect(asked->copyset, asked->chunk_id);
+        cg_comparison_suspect(question->copyset, asked->chunk_id, asked->file_id);
     }
-    if (!asked->cached) {
+    if (!question->cached) {
         cg_chunk_glanced(chunk);
     }
     struct iovec iov = {parcel->bytes, CG_DIGESTS_LENGTH};
@@ -54,14 +51,16 @@ static void answer(struct cg_server_request *request) {
 }
 
 static void loaded(void *user, const struct cg_read_result *result) {
-    struct cg_server_request *request = user;
+    struct question *question = user;
+    struct cg_server_request *request = question->request;
     struct cg_recovery *recovery = cg_recovery_of(request);
     if (result->status == CG_STATUS(SUCCESS) || result->status == CG_STATUS(CHUNK_NOTEXIST)) {
-        answer(request);
+        answer(question);
     } else {
         cg_replica_answer(request, result->status == CG_STATUS(CRC_FAIL) ? CG_REPLY(DAMAGED)
                                                                          : CG_REPLY(LATER));
     }
+    free(question);
     recovery->reads--;
     cg_recovery_ended(recovery);
 }
@@ -69,6 +68,7 @@ static void loaded(void *user, const struct cg_read_result *result) {
 void cg_serve_digests(struct cg_copyset *copyset, struct cg_server_request *request,
                       const copygate_CopyRequest *asked) {
     struct cg_recovery *recovery = cg_recovery_of(request);
+    struct question *question;
     if (recovery->stopped || copyset->paused || cg_copyset_applied(copyset) < asked->index) {
         cg_replica_answer(request, CG_REPLY(LATER));
     } else if (!asked->has_chunk_id) {
@@ -77,16 +77,12 @@ void cg_serve_digests(struct cg_copyset *copyset, struct cg_server_request *requ
         copygate_CopyReply reply = {
             .status = CG_REPLY(OK), .has_index = true, .index = status.last_index};
         cg_server_reply(request, copygate_CopyReply_fields, &reply, NULL, 0, NULL, NULL);
+    } else if ((question = malloc(sizeof(*question))) == NULL) {
+        cg_replica_answer(request, CG_REPLY(LATER));
     } else {
-        *question_of(request) = (struct question){
-            .copyset = copyset,
-            .chunk_id = asked->chunk_id,
-            .limit = asked->snapshot,
-            .digest = asked->digest,
-            .differs = asked->differs,
-            .cached = cg_chunk_find(copyset, asked->chunk_id) != NULL,
-        };
+        *question = (struct question){request, copyset, *asked,
+                                      cg_chunk_find(copyset, asked->chunk_id) != NULL};
         recovery->reads++;
-        cg_digests_load(copyset, asked->chunk_id, loaded, request);
+        cg_digests_load(copyset, asked->chunk_id, loaded, question);
     }
 }

@@ -1,14 +1,17 @@
 // SPDX-License-Identifier: BSD-3-Clause
 #include "chunkserver/scrub/comparison.h"
 
+#include <assert.h>
 #include <inttypes.h>
 
 #include "base/clock.h"
 #include "base/log.h"
 #include "chunkserver/scrub/state.h"
 
-#define FAILURES_AWAITED 4U // of a copyset, before the pass ends without it
-#define LOOKS_AWAITED    6U // at a difference that a majority can repair
+#define FAILURES_AWAITED 4U  // of a copyset, before the pass ends without it
+#define LOOKS_AWAITED    6U  // at a difference that a majority can repair
+#define TIE_LOOKS        3U  // at another one, by which a deletion of snapshots has arrived here
+#define SUSPECTS_MAX     32U // at which the pass waits for them
 #define CHUNK_COST (UINT64_C(3) * CG_CHUNK_SLOTS_SIZE) // bytes: each replica reads its metadata
 
 // From half a second to about a minute.
@@ -16,10 +19,22 @@ static uint64_t retry_time(const struct cg_store *store, uint32_t tries) {
     return cg_reactor_now(store->reactor) + (CG_NS_PER_S / 2 << (tries < 7 ? tries : 7));
 }
 
+// A suspect of it could not be compared.
+static bool has_open_suspect(const struct cg_copyset *copyset) {
+    const struct cg_differences *table = &copyset->store->scrub->differences;
+    for (uint32_t i = 0; i < table->count; i++) {
+        if (table->item[i].group == copyset->group && table->item[i].count == 0 &&
+            table->check[i].looks > 0) {
+            return true;
+        }
+    }
+    return false;
+}
+
 uint32_t cg_comparison_left(const struct cg_store *store) {
     uint32_t count = 0;
     for (uint32_t i = 0; i < store->copyset_count; i++) {
-        count += store->copysets[i]->comparison.due;
+        count += store->copysets[i]->comparison.due || has_open_suspect(store->copysets[i]);
     }
     return count;
 }
@@ -38,8 +53,7 @@ void cg_comparison_begin(struct cg_store *store) {
         copyset->comparison = (struct cg_copyset_comparison){.due = cg_copyset_has_others(copyset)};
     }
     for (uint32_t i = 0; i < table->count; i++) {
-        table->item[i].looks = 0;
-        table->item[i].due_ns = 0;
+        table->check[i] = (struct cg_difference_check){0};
     }
     table->full = false;
     note_completeness(store);
@@ -54,16 +68,17 @@ bool cg_comparison_awaited(const struct cg_store *store) {
         }
     }
     for (uint32_t i = 0; i < table->count; i++) {
-        if (table->item[i].looks < (table->item[i].majority ? LOOKS_AWAITED : 1)) {
+        if (table->check[i].looks <
+            (table->item[i].majority || table->item[i].count == 0 ? LOOKS_AWAITED : TIE_LOOKS)) {
             return true;
         }
     }
     return false;
 }
 
-static void forget(struct cg_store *store, struct cg_difference *item) {
+static void forget(struct cg_store *store, uint32_t at) {
     struct cg_differences *table = &store->scrub->differences;
-    cg_differences_remove(table, item);
+    cg_differences_remove(table, at);
     if (table->count == 0 && table->full) {
         cg_comparison_begin(store); // finds those that had no room
     }
@@ -74,12 +89,14 @@ static void forget(struct cg_store *store, struct cg_difference *item) {
 static bool next_difference(struct cg_store *store, struct cg_comparison *out) {
     struct cg_differences *table = &store->scrub->differences;
     for (uint32_t i = table->count; i-- > 0;) {
-        struct cg_difference *item = &table->item[i];
+        const struct cg_difference *item = &table->item[i];
+        const struct cg_difference_check *check = &table->check[i];
         struct cg_copyset *copyset = cg_copyset_of_group(store, item->group);
         if (copyset == NULL || !cg_copyset_has_others(copyset)) {
-            forget(store, item);
-        } else if (item->due_ns <= cg_reactor_now(store->reactor)) {
-            *out = (struct cg_comparison){copyset, item->chunk_id, false, item->count > 0};
+            forget(store, i);
+        } else if (check->told && check->due_ns <= cg_reactor_now(store->reactor)) {
+            *out = (struct cg_comparison){copyset,         item->chunk_id, false,
+                                          item->count > 0, item->file_id,  check->snapshots};
             return true;
         }
     }
@@ -96,7 +113,8 @@ static bool next_of_pass(struct cg_store *store, struct cg_comparison *out) {
         const struct cg_chunk_table *table = &copyset->table;
         uint32_t at = cg_chunk_table_from(table, copyset->comparison.chunk_id);
         if (at < table->count && cg_copyset_has_others(copyset)) {
-            *out = (struct cg_comparison){copyset, table->entry[at].id, true, false};
+            *out = (struct cg_comparison){
+                .copyset = copyset, .chunk_id = table->entry[at].id, .of_pass = true};
             return true;
         }
         copyset->comparison.due = false;
@@ -113,7 +131,8 @@ uint64_t cg_comparison_next(struct cg_store *store, struct cg_comparison *out) {
     if (next_difference(store, out)) {
         return 0;
     }
-    if ((scrub->record.running && !scrub->all_read) || !next_of_pass(store, out)) {
+    if ((scrub->record.running && !scrub->all_read) ||
+        cg_differences_suspects(&scrub->differences) >= SUSPECTS_MAX || !next_of_pass(store, out)) {
         return UINT64_MAX;
     }
     struct cg_scrub_view view = cg_scrub_view(store);
@@ -126,62 +145,80 @@ uint64_t cg_comparison_next(struct cg_store *store, struct cg_comparison *out) {
 
 // ---- Results
 
-static void record(const struct cg_comparison *comparison, const struct cg_difference *found) {
+static void record_of_pass(const struct cg_comparison *comparison,
+                           const struct cg_difference *found) {
+    struct cg_copyset *copyset = comparison->copyset;
+    struct cg_differences *differences = &copyset->store->scrub->differences;
+    if (found == NULL) {
+        copyset->comparison.retry_ns = retry_time(copyset->store, copyset->comparison.failures++);
+        return;
+    }
+    const struct cg_chunk_table *table = &copyset->table;
+    uint32_t at = cg_chunk_table_from(table, copyset->comparison.chunk_id);
+    if (at < table->count && table->entry[at].id == comparison->chunk_id) { // or a new pass began
+        copyset->comparison.chunk_id = comparison->chunk_id + 1;
+        copyset->comparison.failures = 0;
+    }
+    if (found->count > 0 && !cg_differences_suspect(differences, copyset->group,
+                                                    comparison->chunk_id, found->file_id)) {
+        differences->change += !differences->full;
+        differences->full = true;
+    }
+}
+
+static void record_of_listed(const struct cg_comparison *comparison,
+                             const struct cg_difference *found) {
     struct cg_copyset *copyset = comparison->copyset;
     struct cg_store *store = copyset->store;
     struct cg_differences *table = &store->scrub->differences;
-    struct cg_difference *item = cg_differences_find(table, copyset->group, comparison->chunk_id);
-    bool known = item != NULL && item->count > 0;
-    if (found != NULL && found->count > 0) {
-        item = cg_differences_put(table, found);
-    } else if (item != NULL && (found != NULL || !known)) {
-        forget(store, item);
+    uint32_t at = cg_differences_find(table, copyset->group, comparison->chunk_id);
+    assert(at < table->count);
+    struct cg_difference *item = &table->item[at];
+    if (found != NULL && found->count == 0) {
+        forget(store, at);
         return;
     }
-    if (item != NULL && known) { // otherwise it is due at once, which tells the other replicas
-        item->due_ns = retry_time(store, item->looks++);
-    } else if (found != NULL && found->count > 0) {
+    if (found != NULL && item->count == 0) { // it stays due, which tells the other replicas
         cg_log(CG_LOG_ERROR,
                "replicas differ: volume %" PRIu64 ", chunk %" PRIu64 " of copyset %" PRIu32
                "-%" PRIu32 ", %" PRIu32 " blocks from offset %" PRIu32 "%s",
                found->file_id, found->chunk_id, copyset->pool, copyset->id, found->count,
                found->first * CG_BLOCK_SIZE, found->present ? "" : ", only in snapshots");
+    } else {
+        table->check[at].due_ns = retry_time(store, table->check[at].looks++);
+    }
+    if (found != NULL) {
+        table->change += item->count != found->count || item->first != found->first ||
+                         item->present != found->present || item->majority != found->majority;
+        *item = *found;
     }
 }
 
 void cg_comparison_done(const struct cg_comparison *comparison, const struct cg_difference *found) {
-    struct cg_copyset *copyset = comparison->copyset;
-    struct cg_store *store = copyset->store;
-    const struct cg_chunk_table *table = &copyset->table;
-    uint32_t at = cg_chunk_table_from(table, copyset->comparison.chunk_id);
-    if (comparison->of_pass && found == NULL) {
-        copyset->comparison.retry_ns = retry_time(store, copyset->comparison.failures++);
-    } else if (comparison->of_pass && at < table->count &&
-               table->entry[at].id == comparison->chunk_id) { // or else a new pass has begun
-        copyset->comparison.chunk_id = comparison->chunk_id + 1;
-        copyset->comparison.failures = 0;
+    struct cg_store *store = comparison->copyset->store;
+    if (comparison->of_pass) {
+        record_of_pass(comparison, found);
+    } else {
+        record_of_listed(comparison, found);
     }
-    record(comparison, found);
     if (!store->scrub->active && cg_scrub_save_due(store)) {
         cg_scrub_look_in(store, 0);
     }
 }
 
-void cg_comparison_suspect(struct cg_copyset *copyset, uint64_t chunk_id) {
+void cg_comparison_suspect(struct cg_copyset *copyset, uint64_t chunk_id, uint64_t file_id) {
     struct cg_scrub *scrub = copyset->store->scrub;
-    struct cg_differences *table = &scrub->differences;
-    if (scrub->pace.rate != 0 && table->count < CG_DIFFERENCES_MAX &&
-        cg_differences_find(table, copyset->group, chunk_id) == NULL) {
-        cg_differences_put(table,
-                           &(struct cg_difference){.group = copyset->group, .chunk_id = chunk_id});
+    if (scrub->pace.rate != 0) { // without room, the other replica's next request does it
+        (void)cg_differences_suspect(&scrub->differences, copyset->group, chunk_id, file_id);
     }
 }
 
 void cg_comparison_replaced(struct cg_copyset *copyset, uint64_t chunk_id) {
     struct cg_differences *table = &copyset->store->scrub->differences;
-    struct cg_difference *item = cg_differences_find(table, copyset->group, chunk_id);
+    struct cg_difference_check *check =
+        &table->check[cg_differences_find(table, copyset->group, chunk_id)];
     table->replaced++;
-    if (item != NULL && item->looks < LOOKS_AWAITED) {
-        item->due_ns = 0;
+    if (check->looks < LOOKS_AWAITED) {
+        check->due_ns = 0;
     }
 }

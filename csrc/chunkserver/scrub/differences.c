@@ -1,50 +1,50 @@
 // SPDX-License-Identifier: BSD-3-Clause
 #include "chunkserver/scrub/differences.h"
 
-#include <stddef.h>
-
-struct cg_difference *cg_differences_find(struct cg_differences *table, uint64_t group,
-                                          uint64_t chunk_id) {
-    for (uint32_t i = 0; i < table->count; i++) {
-        if (table->item[i].group == group && table->item[i].chunk_id == chunk_id) {
-            return &table->item[i];
-        }
+uint32_t cg_differences_find(const struct cg_differences *table, uint64_t group,
+                             uint64_t chunk_id) {
+    uint32_t at = 0;
+    while (at < table->count &&
+           (table->item[at].group != group || table->item[at].chunk_id != chunk_id)) {
+        at++;
     }
-    return NULL;
+    return at;
 }
 
-struct cg_difference *cg_differences_put(struct cg_differences *table,
-                                         const struct cg_difference *found) {
-    struct cg_difference *item = cg_differences_find(table, found->group, found->chunk_id);
-    if (item == NULL && table->count == CG_DIFFERENCES_MAX) {
-        table->change += !table->full;
-        table->full = true;
-        return NULL;
+bool cg_differences_suspect(struct cg_differences *table, uint64_t group, uint64_t chunk_id,
+                            uint64_t file_id) {
+    uint32_t at = cg_differences_find(table, group, chunk_id);
+    if (at == table->count && at < CG_DIFFERENCES_MAX) {
+        table->item[at] =
+            (struct cg_difference){.group = group, .chunk_id = chunk_id, .file_id = file_id};
+        table->check[at] = (struct cg_difference_check){0};
+        table->count++;
+        table->change++;
     }
-    if (item == NULL) {
-        item = &table->item[table->count++];
-        *item = (struct cg_difference){0};
-    }
-    table->change += item->count != found->count || item->first != found->first ||
-                     item->present != found->present || item->majority != found->majority;
-    uint32_t looks = item->looks;
-    *item = *found;
-    item->looks = looks;
-    return item;
+    return at < CG_DIFFERENCES_MAX;
 }
 
-void cg_differences_remove(struct cg_differences *table, struct cg_difference *item) {
-    *item = table->item[--table->count];
+void cg_differences_remove(struct cg_differences *table, uint32_t at) {
+    table->count--;
+    table->item[at] = table->item[table->count];
+    table->check[at] = table->check[table->count];
     table->change++;
 }
 
-uint32_t cg_differences_list(const struct cg_differences *table, struct cg_difference *out,
-                             uint32_t max) {
+uint32_t cg_differences_suspects(const struct cg_differences *table) {
     uint32_t count = 0;
     for (uint32_t i = 0; i < table->count; i++) {
-        if (table->item[i].count > 0 && count++ < max) {
-            out[count - 1] = table->item[i];
-        }
+        count += table->item[i].count == 0;
     }
     return count;
+}
+
+void cg_differences_tell(struct cg_differences *table, uint64_t file_id,
+                         const struct cg_snapshot_list *snapshots) {
+    for (uint32_t i = 0; i < table->count; i++) {
+        if (table->item[i].file_id == file_id) {
+            table->check[i].told = true;
+            table->check[i].snapshots = *snapshots;
+        }
+    }
 }

@@ -8,6 +8,8 @@
 #include <stdbool.h>
 #include <stdint.h>
 
+#include "chunkserver/chunks/digest.h"
+
 #define CG_DIFFERENCES_MAX 256U
 
 struct cg_difference {
@@ -15,16 +17,22 @@ struct cg_difference {
     uint64_t chunk_id;
     uint64_t file_id; // the volume's; 0: not known
     uint32_t first;   // block that differs
-    uint32_t count;   // of such blocks; 0: so far only another replica says that there are any
+    uint32_t count;   // of such blocks; 0: it is only suspected so far
     bool present;     // the volume shows one of them, and not only snapshots
     bool majority;    // a replica agrees with the majority in all blocks
-    // Not saved.
+};
+
+// What is not saved of it.
+struct cg_difference_check {
     uint32_t looks; // since it was found, or since the pass began
     uint64_t due_ns;
+    bool told; // the host has supplied `snapshots`
+    struct cg_snapshot_list snapshots;
 };
 
 struct cg_differences {
     struct cg_difference item[CG_DIFFERENCES_MAX];
+    struct cg_difference_check check[CG_DIFFERENCES_MAX];
     uint32_t count;
     bool full;         // more were found than there is room for
     bool incomplete;   // a copyset has not been compared since the last pass began
@@ -32,14 +40,16 @@ struct cg_differences {
     uint32_t replaced; // chunks that took the majority's content since the pass began; not saved
 };
 
-struct cg_difference *cg_differences_find(struct cg_differences *table, uint64_t group,
-                                          uint64_t chunk_id);
-// Adds or updates what is saved of it. NULL: there is no room.
-struct cg_difference *cg_differences_put(struct cg_differences *table,
-                                         const struct cg_difference *found);
-void cg_differences_remove(struct cg_differences *table, struct cg_difference *item);
-// Copies at most `max` of those that this replica has seen itself. Returns how many there are.
-uint32_t cg_differences_list(const struct cg_differences *table, struct cg_difference *out,
-                             uint32_t max);
+// The chunk's position, or `count`.
+uint32_t cg_differences_find(const struct cg_differences *table, uint64_t group, uint64_t chunk_id);
+// Adds the chunk as a suspect, unless it is listed. False: there is no room.
+bool cg_differences_suspect(struct cg_differences *table, uint64_t group, uint64_t chunk_id,
+                            uint64_t file_id);
+void cg_differences_remove(struct cg_differences *table, uint32_t at);
+// Those that are only suspected.
+uint32_t cg_differences_suspects(const struct cg_differences *table);
+// Gives the volume's chunks its current snapshots.
+void cg_differences_tell(struct cg_differences *table, uint64_t file_id,
+                         const struct cg_snapshot_list *snapshots);
 
 #endif

@@ -369,6 +369,7 @@ void cg_scrub_forget(struct cg_store *store, const struct cg_copyset *copyset) {
 
 void cg_scrub_stats(const struct cg_store *store, struct cg_scrub_stats *out) {
     const struct cg_scrub_record *record = &store->scrub->record;
+    const struct cg_differences *differences = &store->scrub->differences;
     *out = (struct cg_scrub_stats){
         .rate = store->scrub->pace.rate,
         .running = record->running,
@@ -383,14 +384,14 @@ void cg_scrub_stats(const struct cg_store *store, struct cg_scrub_stats *out) {
         .omitted = record->omitted,
         .bad_blocks = store->bad->count,
         .bad_blocks_more = store->bad->full,
-        .differing = cg_scrub_differences(store, NULL, 0),
-        .differing_more = store->scrub->differences.full,
-        .replaced = store->scrub->differences.replaced,
+        .differing = differences->count - cg_differences_suspects(differences),
+        .suspects = cg_differences_suspects(differences),
+        .differing_more = differences->full,
+        .replaced = differences->replaced,
         .uncompared = cg_comparison_left(store),
     };
 }
 
-uint32_t cg_scrub_differences(const struct cg_store *store, struct cg_difference *out,
-                              uint32_t max) {
-    return cg_differences_list(&store->scrub->differences, out, max);
+struct cg_differences *cg_scrub_differences(struct cg_store *store) {
+    return &store->scrub->differences;
 }

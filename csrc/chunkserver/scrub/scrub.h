@@ -44,12 +44,12 @@ struct cg_scrub_stats {
     bool bad_blocks_more; // than can be listed
     uint32_t differing;   // chunks that are known to differ from another replica
     bool differing_more;  // than can be listed
+    uint32_t suspects;    // chunks that may differ
     uint32_t replaced;    // chunks that took the majority's content since the last pass began
     uint32_t uncompared;  // copysets that have not been compared since then
 };
 void cg_scrub_stats(const struct cg_store *store, struct cg_scrub_stats *out);
-// As cg_differences_list.
-uint32_t cg_scrub_differences(const struct cg_store *store, struct cg_difference *out,
-                              uint32_t max);
+// For the host, which reports them and must keep calling cg_differences_tell.
+struct cg_differences *cg_scrub_differences(struct cg_store *store);
 
 #endif

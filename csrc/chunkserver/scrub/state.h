@@ -118,7 +118,7 @@ struct cg_scrub_view cg_scrub_view(const struct cg_store *store);
 void cg_comparison_begin(struct cg_store *store);
 // The pass is not over yet.
 bool cg_comparison_awaited(const struct cg_store *store);
-// How many copysets are due.
+// How many copysets are not completely compared.
 uint32_t cg_comparison_left(const struct cg_store *store);
 
 // ---- list.c

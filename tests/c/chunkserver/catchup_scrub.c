@@ -238,8 +238,7 @@ static void a_pair_reports_and_destroys_nothing(uint64_t seed) {
     model_stop(model, away);
     model_start(model, away);
     for (unsigned at = 0; at < 2; at++) {
-        struct cg_difference found = {0};
-        cg_scrub_differences(model->member[at].store, &found, 1);
+        struct cg_difference found = cg_scrub_differences(model->member[at].store)->item[0];
         require(model,
                 differing(model) == 2 && found.chunk_id == WRONG && found.first == BLOCK &&
                     found.count == 1 && found.present != in_snapshot && !found.majority,
@@ -248,8 +247,7 @@ static void a_pair_reports_and_destroys_nothing(uint64_t seed) {
     model_await_leader(model);
     require(model, pair_digest(model) == before, "a replica was changed");
     if (in_snapshot) {
-        model_delete_snapshot(model, 0);
-        model_prune_all(model);
+        model_delete_snapshot(model, 0); // it need not be pruned
     } else {
         model_write(model, WRONG, BLOCK);
     }

@@ -60,6 +60,7 @@ static const char *const descriptions[CG_DEFECTS_END] = {
     [CG_DEFECT_OWN_LOG_DISCARDED] = "a copy discards the only good block with the replica's log",
     [CG_DEFECT_SNAPSHOTS_NOT_COMPARED] = "the scrub compares only the present blocks",
     [CG_DEFECT_WRITES_COMPARED] = "the scrub takes a concurrent write for a difference",
+    [CG_DEFECT_DELETED_SNAPSHOTS_COMPARED] = "the scrub reports what no snapshot shows",
     [CG_DEFECT_TIE_DECIDED] = "the scrub overwrites one of two replicas with the other",
     [CG_DEFECT_OUTVOTED_NOT_KEPT] = "a repair destroys the outvoted block",
 };

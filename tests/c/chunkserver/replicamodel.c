@@ -706,7 +706,27 @@ static void tell_of_space(struct replicamodel *model) {
     }
 }
 
+static struct cg_snapshot_list snapshot_list(const struct replicamodel *model) {
+    struct cg_snapshot_list list = {.known = true, .count = model->snapshot_count};
+    for (unsigned i = 0; i < model->snapshot_count; i++) {
+        list.number[i] = (uint32_t)model->snapshot[i].sn;
+    }
+    return list;
+}
+
+// As the host process does.
+static void tell_of_snapshots(struct replicamodel *model) {
+    for (unsigned at = 0; at < MEMBERS && model->options.scrub_rate != 0; at++) {
+        struct cg_store *store = model->member[at].store;
+        if (store != NULL && cg_scrub_differences(store)->count > 0) {
+            struct cg_snapshot_list list = snapshot_list(model);
+            cg_differences_tell(cg_scrub_differences(store), VOLUME, &list);
+        }
+    }
+}
+
 void model_turn(struct replicamodel *model) {
+    tell_of_snapshots(model);
     unsigned at = (unsigned)model_pick(model, MEMBERS);
     struct member *member = &model->member[at];
     bool moved = deliver_one(model);
@@ -1290,6 +1310,7 @@ static struct cg_chunk_info check_chunk(struct replicamodel *model, struct membe
 struct digesting {
     struct cg_copyset *copyset;
     unsigned chunk;
+    struct cg_snapshot_list snapshots;
     bool answered, done;
     uint64_t digest;
 };
@@ -1302,12 +1323,14 @@ static void digested(void *user, const struct cg_read_result *result) {
         result->status == CG_STATUS(SUCCESS) || result->status == CG_STATUS(CHUNK_NOTEXIST);
     if (asked->done) {
         asked->digest = cg_chunk_digests(cg_chunk_find(asked->copyset, asked->chunk),
-                                         CG_SHOWS_PRESENT, digests);
+                                         &asked->snapshots, CG_SHOWS_PRESENT, digests);
     }
 }
 
 uint64_t model_digest(struct replicamodel *model, unsigned at, unsigned chunk) {
-    struct digesting asked = {.copyset = model_copyset(&model->member[at]), .chunk = chunk};
+    struct digesting asked = {.copyset = model_copyset(&model->member[at]),
+                              .chunk = chunk,
+                              .snapshots = snapshot_list(model)};
     struct cg_query query = {.copyset = asked.copyset,
                              .chunk_id = chunk,
                              .local = true,

@@ -188,9 +188,11 @@ static void what_is_saved_comes_back(void **state) {
         assert_int_equal(i < CG_BAD_BLOCKS_MAX ? 0 : -ENOSPC, result);
     }
     for (uint32_t i = 0; i <= CG_DIFFERENCES_MAX; i++) {
-        struct cg_difference found = {1, i, 8, 4095, 4096 - i, i % 2 == 0, i % 3 == 0, 0, 0};
-        assert_int_equal(i < CG_DIFFERENCES_MAX, cg_differences_put(&differences, &found) != NULL);
+        assert_int_equal(i < CG_DIFFERENCES_MAX, cg_differences_suspect(&differences, 1, i, 8));
     }
+    differences.item[7] = (struct cg_difference){1, 7, 8, 4095, 4096, true, false};
+    differences.item[8] = (struct cg_difference){1, 8, 8, 0, 1, false, true};
+    differences.full = true;
     size_t length = cg_scrub_encode(&record, &bad, &differences, file);
     assert_in_range(length, 1, CG_SCRUB_FILE_MAX);
     struct cg_scrub_record again = {0};
@@ -200,7 +202,7 @@ static void what_is_saved_comes_back(void **state) {
     assert_true(bad_again.full);
     assert_int_equal(CG_BAD_BLOCKS_MAX, bad_again.found);
     assert_memory_equal(bad.item, bad_again.item, sizeof(bad.item));
-    assert_int_equal(CG_DIFFERENCES_MAX, cg_differences_list(&differences_again, NULL, 0));
+    assert_int_equal(CG_DIFFERENCES_MAX, differences_again.count);
     assert_true(differences_again.full && !differences_again.incomplete);
     for (uint32_t i = 0; i < CG_DIFFERENCES_MAX; i++) {
         assert_memory_equal(&differences.item[i], &differences_again.item[i],
