@@ -400,6 +400,11 @@ class Campaign:
             began = time.monotonic()
             self._aging.follow_up("every_replica")
             self.say(f"  every replica has the old snapshots ({time.monotonic() - began:.1f} s)")
+        if self._snapshots is not None:
+            cluster.settle(idle=True)
+            cluster.scrub()
+        if reports := cluster.reported_differences():
+            raise ProblemError("the scrub has found replicas different:\n" + "\n".join(reports))
         expected = cluster.settle(idle=True)
         cluster.stop_chunkservers()
         folders = {host: disk.data for host, disk in cluster.disks.items()}

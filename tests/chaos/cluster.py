@@ -369,6 +369,11 @@ class Cluster:
         log = self.chunkservers[host].log.read_text(errors="replace")
         return log.count(": copied the state")
 
+    def reported_differences(self) -> list[str]:
+        """What the chunkservers have logged of chunks that differ from another replica."""
+        logs = (daemon.log.read_text(errors="replace") for daemon in self.chunkservers.values())
+        return [line for log in logs for line in log.splitlines() if "replicas differ" in line]
+
     def copysets(self) -> list[dict[str, Any]]:
         """What the MDS knows about the copysets; waits for one that leads."""
         self.await_metadata()

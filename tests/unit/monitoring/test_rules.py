@@ -82,6 +82,7 @@ WELL = {
     f"copygate_chunkserver_room_bytes{{{DISK}}}": "50x60",
     f"copygate_chunkserver_capacity_bytes{{{DISK}}}": "100x60",
     f"copygate_chunkserver_bad_blocks{{{DISK}}}": "0x60",
+    f"copygate_chunkserver_differing_chunks{{{DISK}}}": "0x60",
     LAG: "5x60",
     REFUSED: "7x60",
     f"copygate_chunkserver_raft_frames_outdated_total{{{DISK}}}": "0+1x60",
