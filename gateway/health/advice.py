@@ -247,7 +247,8 @@ def _differences(status: Status) -> Iterator[str]:
     if any(not chunk.only_in_snapshots for chunk in tied):
         yield (
             "nothing shows which replica of the chunks below is right, and reads may return "
-            "either: restore their volumes, or check the data and overwrite the blocks"
+            "either: check the data and overwrite the blocks, or restore the volumes from a "
+            "backup, and delete the old ones with --permanent"
         )
     if tied:
         yield (

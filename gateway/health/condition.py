@@ -31,6 +31,7 @@ PROBLEMS = {
     "data_lost": "data lost",
     "not_served": "not served",
     CEPH_FULL: "Ceph pool full",
+    "replicas_differ": "replicas differ",
     "path_lost": "path lost",
     "host_outdated": "host refused",
     "transfer_interrupted": "interrupted transfer",
@@ -141,6 +142,10 @@ def assess(facts: VolumeFacts) -> Condition:
         hint = _remedy_for_loss(volume, facts)
         what = f"volume {volume} has lost data: IO to the lost ranges fails"
         problems.append(VolumeProblem("data_lost", what, hint, serious=True))
+    if facts.replicas_differ:  # the chunkservers report the fault
+        what = f"the replicas of volume {facts.volume.partition('@')[0]} or its snapshots differ"
+        hint = "reads may return wrong data; see: copygate status"
+        problems.append(VolumeProblem("replicas_differ", what, hint, serious=False))
     if facts.ceph_full:
         what = f"volume {facts.volume} cannot be written: its Ceph pool is full"
         hint = "free space in Ceph, or raise the pool's quota; see: ceph df detail"

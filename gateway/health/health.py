@@ -423,6 +423,11 @@ def _disk_warnings(servers: Iterable[Chunkserver]) -> Iterator[str]:
                 f"the last scrub of chunkserver {server.id} omitted {server.scrub.omitted_chunks} "
                 f"chunks; run: copygate scrub --wait {server.id}"
             )
+        if server.scrub and server.scrub.replaced_chunks:
+            yield (
+                f"chunkserver {server.id} replaced {server.scrub.replaced_chunks} chunks that "
+                "differed from the majority, and may have served them before; its log names them"
+            )
         if server.refused and server.online:
             yield f"the MDS refused a second start of chunkserver {server.id}: {server.refused}"
 

@@ -14,6 +14,8 @@ from gateway.units import format_size
 
 BLOCK = 4096
 POLL_S = 0.5
+COMPARE_S = 10.0
+"""A comparison that had to be postponed resumes within this time, once all replicas are online."""
 SHOWS_PRESENT = 2**64 - 1
 
 
@@ -136,9 +138,9 @@ def describe(scrub: cl.ScrubReport) -> Scrub:
 
 
 def differences(reports: Iterable[Scrub | None]) -> list[DifferingChunk]:
-    """Each listed chunk once. A replica that lacks the chunk cannot name its volume."""
+    """Each listed chunk once. A replica that was added after a tie wrongly sees a majority."""
     listed = [chunk for scrub in filter(None, reports) for chunk in scrub.differing]
-    by_id = {chunk.chunk: chunk for chunk in sorted(listed, key=lambda c: bool(c.volume_id))}
+    by_id = {chunk.chunk: chunk for chunk in sorted(listed, key=lambda c: not c.majority)}
     return [by_id[number] for number in sorted(by_id)]
 
 
@@ -213,13 +215,17 @@ def wait(
     monitor = Monitor(progress, cancel, notice)
     ids = list(request.chunkservers)
     reported: set[int] = set()
+    left, patience_s = 0, COMPARE_S
     while True:
         status = monitor.persist(session.status)
         servers = {server.id: server for server in status.chunkservers}
         ids = [i for i in ids if i in servers and _is_in_use(servers[i])]
         waiting = [i for i in ids if servers[i].scrub.completed_request < request.request]
         monitor.report("scrubbing", len(ids) - len(waiting), len(ids), "chunkservers")
-        if not waiting:
+        before, left = left, sum(servers[i].scrub.uncompared_copysets for i in ids)
+        patience_s = COMPARE_S if waiting or left < before else patience_s - POLL_S
+        all_online = all(server.online for server in servers.values() if server.copysets)
+        if not waiting and not (left and all_online and patience_s > 0):
             return [ScrubResult(i, describe(servers[i].scrub), servers[i].online) for i in ids]
         for i in waiting:
             if servers[i].HasField("scrub") and not servers[i].online and i not in reported:

@@ -172,6 +172,7 @@ class Conditions:
     def _special(self, luns: dict[int, list[co.LunFacts]], gatherer: _Gatherer) -> set[int]:
         """The volumes that may have a problem of their own, other than that of a job."""
         found = {i for i, some in luns.items() if any(any(condition.of_lun(one)) for one in some)}
+        found |= gatherer.differing
         return found.union(self._watchlist.marked.values(), gatherer.full_links, gatherer.losers)
 
     def _gatherer(self, txn: Transaction) -> _Gatherer:
@@ -263,6 +264,9 @@ class _Gatherer:
         self.now_s = clock.date_us // 1_000_000
         self._txn, self._clock = txn, clock
         self._bad = [block for server in cluster.chunkservers for block in server.scrub.bad]
+        self.differing = {
+            chunk.file_id for server in cluster.chunkservers for chunk in server.scrub.differing
+        }
         self._pools = {
             one.name: PoolReport(name=one.name, replicas=one.replicas, state=one.state)
             for one in health.describe_pools(cluster)
@@ -279,6 +283,8 @@ class _Gatherer:
             facts.pool.CopyFrom(self._pool(info))
             if info.id in self.losers:
                 facts.data_lost = True
+            if info.id in self.differing:
+                facts.replicas_differ = True
             try:
                 source = self._add_parents(facts, info)
             except StorageError:  # a record of its lineage is missing or damaged

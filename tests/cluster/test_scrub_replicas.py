@@ -100,6 +100,7 @@ def test_a_wrong_snapshot_block_is_repaired_by_the_majority_under_load(stack_fac
         assert _cell_of(file.fileno(), OLD)
         assert not _cell_of(file.fileno(), WRONG)
     assert [kept.read_bytes() for kept in odd.glob("kept/*-snapshot-*.outvoted")] == [WRONG]
+    assert "chunkserver 2 replaced 1 chunks" in stack.copygate("status").stdout
     await_health(stack)
 
 
@@ -121,10 +122,19 @@ def test_two_replicas_that_differ_are_reported_after_an_upgrade_and_kept(stack_f
 
     assert f"snapshots of /disk {OFFSET} 1" in " ".join(wait_until(report, "the fault").split())
     assert stack.chunkserver_metric("differing_chunks") == 1
-    [chunk] = stack.copygate_json("scrub", "--wait", status=1)["chunkservers"][0]["differing"]
+    [chunk] = stack.copygate_json("status")["chunkservers"][0]["scrub"]["differing"]
     assert (chunk["volume"], chunk["majority"]) == ("/disk", False)
     refusal = stack.copygate("pool", "set", "default", "--replicas", "1", "--yes", status=None)
     assert "differs from other replicas" in refusal.stderr
+    assert "replicas of volume /disk or its" in stack.copygate("volume", "info", "disk").stdout
+
+    # Neither a move nor a third replica may decide for one side.
+    stack.add_chunkserver()
+    move = ("copyset", "move", "1-1", "--from", "1", "--to", "3")
+    for command in (move, ("retire", "1", "--to", "3")):
+        assert "may have the right one" in stack.copygate(*command, status=None).stderr
+    stack.copygate("pool", "set", "default", "--replicas", "3", "--wait")
+    assert "snapshots of /disk" in stack.copygate("scrub", "--wait", status=1).stdout
     assert _holds(odd, WRONG)
     assert _holds(stack.data_folders[0], OLD)
 

@@ -72,7 +72,8 @@ static void replaced(struct cg_repair_wait *repair, int status) {
 static void decided(struct cg_compare *compare) {
     struct cg_vote *vote = &compare->vote;
     uint32_t winner = cg_vote_winner(vote);
-    vote->found.majority = winner < vote->voters;
+    // A replica that is added after a tie is a copy of one side, and proves nothing.
+    vote->found.majority = winner < vote->voters && !compare->what.tied;
     cg_comparison_done(&compare->what, &vote->found);
     if (compare->what.of_pass || winner == 0 || !vote->found.majority) {
         release(compare);

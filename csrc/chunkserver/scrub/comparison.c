@@ -14,9 +14,11 @@
 #define SUSPECTS_MAX     32U // at which the pass waits for them
 #define CHUNK_COST (UINT64_C(3) * CG_CHUNK_SLOTS_SIZE) // bytes: each replica reads its metadata
 
-// From half a second to about a minute.
-static uint64_t retry_time(const struct cg_store *store, uint32_t tries) {
-    return cg_reactor_now(store->reactor) + (CG_NS_PER_S / 2 << (tries < 7 ? tries : 7));
+// Half a second, doubled with each try: up to 4 s for a copyset, and about a minute for a chunk.
+#define COPYSET_DOUBLINGS 3U
+#define CHUNK_DOUBLINGS   7U
+static uint64_t retry_time(const struct cg_store *store, uint32_t tries, uint32_t most) {
+    return cg_reactor_now(store->reactor) + (CG_NS_PER_S / 2 << (tries < most ? tries : most));
 }
 
 // A suspect of it could not be compared.
@@ -95,8 +97,14 @@ static bool next_difference(struct cg_store *store, struct cg_comparison *out) {
         if (copyset == NULL || !cg_copyset_has_others(copyset)) {
             forget(store, i);
         } else if (check->told && check->due_ns <= cg_reactor_now(store->reactor)) {
-            *out = (struct cg_comparison){copyset,         item->chunk_id, false,
-                                          item->count > 0, item->file_id,  check->snapshots};
+            *out = (struct cg_comparison){
+                .copyset = copyset,
+                .chunk_id = item->chunk_id,
+                .differed = item->count > 0,
+                .tied = item->count > 0 && !item->majority,
+                .file_id = item->file_id,
+                .snapshots = check->snapshots,
+            };
             return true;
         }
     }
@@ -150,7 +158,8 @@ static void record_of_pass(const struct cg_comparison *comparison,
     struct cg_copyset *copyset = comparison->copyset;
     struct cg_differences *differences = &copyset->store->scrub->differences;
     if (found == NULL) {
-        copyset->comparison.retry_ns = retry_time(copyset->store, copyset->comparison.failures++);
+        copyset->comparison.retry_ns =
+            retry_time(copyset->store, copyset->comparison.failures++, COPYSET_DOUBLINGS);
         return;
     }
     const struct cg_chunk_table *table = &copyset->table;
@@ -185,7 +194,7 @@ static void record_of_listed(const struct cg_comparison *comparison,
                found->file_id, found->chunk_id, copyset->pool, copyset->id, found->count,
                found->first * CG_BLOCK_SIZE, found->present ? "" : ", only in snapshots");
     } else {
-        table->check[at].due_ns = retry_time(store, table->check[at].looks++);
+        table->check[at].due_ns = retry_time(store, table->check[at].looks++, CHUNK_DOUBLINGS);
     }
     if (found != NULL) {
         table->change += item->count != found->count || item->first != found->first ||

@@ -19,6 +19,7 @@ struct cg_comparison {
     uint64_t chunk_id;
     bool of_pass;     // otherwise it is in the table of differences
     bool differed;    // when this replica last compared it
+    bool tied;        // and without a majority
     uint64_t file_id; // as in the table
     struct cg_snapshot_list snapshots;
 };

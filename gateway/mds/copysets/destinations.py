@@ -17,6 +17,7 @@ class Destinations:
 
     def __init__(self, table: CopysetTable, liveness: Liveness, now_ms: int) -> None:
         self.liveness = liveness
+        self.now_ms = now_ms
         self._table = table
         self._disks = Disks(survey.chunkservers(table, liveness, now_ms))
         self._load = Counter({i: len(held) for i, held in table.held().items()})

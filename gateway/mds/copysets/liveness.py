@@ -189,6 +189,16 @@ class Liveness:
         longest = self.timeout_ms if timeout_ms is None else timeout_ms
         return frozenset(i for i, p in list(self.seen.items()) if now_ms - p.seen_ms < longest)
 
+    def differs(self, chunkserver_id: int, copyset: CopysetKey, now_ms: int) -> bool:
+        """Whether it is up, and its replica differs from another. Removing that replica could
+        destroy the only right version."""
+        scrub = presence.scrub if (presence := self.seen.get(chunkserver_id)) else None
+        if scrub is None or not scrub.differing_chunks:
+            return False
+        listed = {(chunk.logical_pool_id, chunk.copyset_id) for chunk in scrub.differing}
+        is_concerned = copyset in listed or scrub.differing_chunks > len(scrub.differing)
+        return is_concerned and chunkserver_id in self.responding(now_ms)
+
     def responding(self, now_ms: int) -> frozenset[int]:
         """Those that the status shows as up: they have not missed three heartbeats. The delays of
         this server do not count."""

@@ -63,6 +63,7 @@ def move(
     if target in voters and source not in (*voters, *changes.outdated_of(txn, record)):
         return cl.MoveReplicaResponse(done=True)
     _check_members(txn, record, source, target)
+    _check_equal(servers, destinations, record, source)
     destinations.grant(record, source, target)
     changes.begin(txn, record, (target, source), st.ChangeRecord.ASKED, now_us)
     return cl.MoveReplicaResponse(done=False)
@@ -81,6 +82,19 @@ def _check_members(
     if target in copysets.chunkservers_of(record):
         raise ClusterRefusalError(
             "INVALID_ARGUMENT", f"chunkserver {target} already has a replica of {what}"
+        )
+
+
+def _check_equal(
+    servers: changes.Servers, destinations: Destinations, record: st.CopysetRecord, source: int
+) -> None:
+    place = record.logical_pool_id, record.copyset_id
+    has_disk = not servers.records[source].disk_error
+    if has_disk and destinations.liveness.differs(source, place, destinations.now_ms):
+        raise ClusterRefusalError(
+            "FAILED_PRECONDITION",
+            f"the replicas of copyset {copysets.name(record)} differ, and chunkserver {source} may "
+            "have the right one; resolve that first, see: copygate status",
         )
 
 
@@ -165,6 +179,7 @@ def retire(
         if source not in (*copysets.voters_of(copyset), *changes.outdated_of(txn, copyset)):
             continue  # a stray, which goes when its leader reports
         _check_members(txn, copyset, source, target)
+        _check_equal(servers, destinations, copyset, source)
         ends = (destinations.grant(copyset, source, target), source)
         begin.append(partial(changes.begin, txn, copyset, ends, st.ChangeRecord.LEAVING, now_us))
     for one in begin[:STEP]:

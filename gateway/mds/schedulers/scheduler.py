@@ -240,6 +240,11 @@ class Scheduler:
                 continue
             if not move.target and len(voters) <= pool.replicas(txn, record.logical_pool_id):
                 continue
+            is_optional = move.reason is not Reason.LOST
+            if is_optional and self.liveness.differs(
+                move.source, copysets.place(move.copyset), self.now_ms()
+            ):
+                continue
             reason = st.ChangeRecord.Reason.Value(move.reason.name)
             changes.begin(txn, record, (move.target, move.source), reason, self.now_us())
             if move.reason is not Reason.BALANCE:

@@ -79,6 +79,25 @@ async def test_what_was_on_a_disk_that_failed_is_made_anew_at_once(four):
     await four.until(lambda: loads(four) == [12, 12, 12], "three replicas of all")
 
 
+async def test_replicas_that_differ_are_not_moved_for_balance(four):
+    fields = cl.ScrubReport.DESCRIPTOR.fields
+    scrub = cl.ScrubReport(**{f.name: f.default_value for f in fields if f.is_required})
+    scrub.differing_chunks = 100  # more than it lists, so any copyset may be among them
+
+    async def report():
+        for server in four.servers:
+            await server.beat(four.mds.client, scrub=scrub)
+
+    await report()
+    old = set(four.groups)
+    fifth = await four.add(5)
+    for _ in range(3):
+        await report()
+        await four.mds.next_scheduler_round()
+    assert not old & fifth.replicas.keys()
+    await four.until(lambda: old & fifth.replicas.keys(), "a move once they are equal")
+
+
 async def test_a_replica_that_takes_no_part_any_more_is_made_anew(four):
     key, group = next(iter(four.groups.items()))
     silent = min(group.voters - {group.leader})
