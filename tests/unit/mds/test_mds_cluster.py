@@ -172,8 +172,8 @@ async def test_volumes_are_counted_without_the_deleted_ones(mds):
 
 def report(**changes):
     """A chunkserver's report of its scrub."""
-    names = cl.ScrubReport.DESCRIPTOR.fields_by_name
-    fields = {name: 0 for name in names if name != "bad"} | {"rate": 1 << 24}
+    names = (field.name for field in cl.ScrubReport.DESCRIPTOR.fields if not field.is_repeated)
+    fields = dict.fromkeys(names, 0) | {"rate": 1 << 24}
     return cl.ScrubReport(**(fields | changes))
 
 
