@@ -269,7 +269,8 @@ def _write_volume(stack):
 def _watch_repair(stack, session, web):
     def measured():
         repair = health.status(session).repair
-        return repair if repair and repair.seconds_left else None
+        is_copying = repair and repair.seconds_left and repair.rate > MIB // 4  # not just listing
+        return repair if is_copying else None
 
     repair = wait_until(measured, "a rate and a time", interval=0.2)
     assert (repair.replicas, repair.unmeasured, repair.stalls) == (2, 0, ())

@@ -21,6 +21,8 @@ COPY_STALLED_MS = 60_000
 WINDOW_MS = 60_000
 """Rates are averages over this time."""
 _SAMPLE_MS = 1000
+_PRELUDE_BYTES = 128 << 10
+"""A copy begins with lists and metadata, whose rate says nothing about the time that it needs."""
 _GAP_MS = 5000
 """Of a longer time between two reports only this much counts: the reports were missing."""
 _SETBACKS = 3
@@ -151,7 +153,7 @@ class _Meter:
         self._moved_ms = now_ms if copied else self._moved_ms
         if now_ms - self._moved_ms >= HALTED_MS:  # the average would promise an end
             self.rate, self._gained_ms = Rate(0, 0), now_ms
-        elif span_ms >= _SAMPLE_MS:
+        elif span_ms >= (HALTED_MS if 0 < self._copied < _PRELUDE_BYTES else _SAMPLE_MS):
             if self._gained > first_gained:
                 self._gained_ms = now_ms
             self.rate = Rate(

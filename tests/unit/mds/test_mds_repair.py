@@ -511,6 +511,16 @@ def test_end_of_a_round_keeps_the_rate(cluster, then):
     assert (repair.rate, repair.outpaced) == (10 * MIB, ())
 
 
+def test_list_of_chunks_gives_no_estimate_of_the_time(cluster):
+    cluster.needs_copy(1, left_bytes=100 * MIB)
+    cluster.run(3)
+    cluster.copy(1, sent=2000)
+    cluster.run(1)
+    assert cluster.status().repair.seconds_left is None
+    cluster.run(1, lambda: cluster.copy(1))
+    assert cluster.status().repair.seconds_left < 60
+
+
 def test_first_figures_of_a_leader_are_no_progress(cluster):
     cluster.last = 100_000
     cluster.needs_copy(1, left_bytes=GIB)
