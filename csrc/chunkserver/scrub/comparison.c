@@ -11,7 +11,7 @@
 #define FAILURES_AWAITED 4U  // of a copyset, before the pass ends without it
 #define LOOKS_AWAITED    6U  // at a difference that a majority can repair
 #define TIE_LOOKS        3U  // at another one, by which a deletion of snapshots has arrived here
-#define SUSPECTS_MAX     32U // at which the pass waits for them
+#define SUSPECTS_MAX     32U // without a first look, at which the pass waits for them
 #define CHUNK_COST (UINT64_C(3) * CG_CHUNK_SLOTS_SIZE) // bytes: each replica reads its metadata
 
 // Half a second, doubled with each try: up to 4 s for a copyset, and about a minute for a chunk.
@@ -111,6 +111,16 @@ static bool next_difference(struct cg_store *store, struct cg_comparison *out) {
     return false;
 }
 
+// A suspect that could not be compared may stay for as long as a member is down, so it does not
+// count.
+static uint32_t new_suspects(const struct cg_differences *table) {
+    uint32_t count = 0;
+    for (uint32_t i = 0; i < table->count; i++) {
+        count += table->item[i].count == 0 && table->check[i].looks == 0;
+    }
+    return count;
+}
+
 static bool next_of_pass(struct cg_store *store, struct cg_comparison *out) {
     for (uint32_t i = 0; i < store->copyset_count; i++) {
         struct cg_copyset *copyset = store->copysets[i];
@@ -140,7 +150,7 @@ uint64_t cg_comparison_next(struct cg_store *store, struct cg_comparison *out) {
         return 0;
     }
     if ((scrub->record.running && !scrub->all_read) ||
-        cg_differences_suspects(&scrub->differences) >= SUSPECTS_MAX || !next_of_pass(store, out)) {
+        new_suspects(&scrub->differences) >= SUSPECTS_MAX || !next_of_pass(store, out)) {
         return UINT64_MAX;
     }
     struct cg_scrub_view view = cg_scrub_view(store);

@@ -9,6 +9,7 @@
 #include "base/bytes.h"
 #include "base/crc32c.h"
 #include "catchup.h"
+#include "chunkserver/scrub/comparison.h"
 
 #define WRONG       (CHUNKS - 1) // a chunk that the random load leaves alone
 #define BLOCK       37U
@@ -276,6 +277,9 @@ static void a_comparison_is_made_up_for(uint64_t seed) {
     away = follower(model);
     copy_wrongly(model, IN_SNAPSHOT);
     model_stop(model, away);
+    for (uint64_t id = CHUNKS; id < CHUNKS + 40; id++) { // these cannot be compared either
+        cg_comparison_suspect(model_copyset(&model->member[(away + 1) % 3]), id, 0);
+    }
     request++;
     model_until(model, others_have_ended, "the pass waits for a member that is down");
     model_stop(model, (away + 1) % 3);
