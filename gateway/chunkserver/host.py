@@ -183,6 +183,7 @@ class Host:
         self._cleanup = Cleanup(engine, self._mds)
         self._chores: asyncio.Task[None] | None = None
         self._deleting: asyncio.Task[None] | None = None
+        self._telling: asyncio.Task[None] | None = None
         self._self_check = SelfCheck(engine, identity)
         self._checks: asyncio.Task[None] | None = None
         self._beats = 0
@@ -244,6 +245,8 @@ class Host:
         for task in (*tasks, self._probing, self._following):
             await background.stop(task)
         await self._cleanup.stop()
+        if self._telling is not None:  # its thread uses the descriptions and the engine
+            await asyncio.wait([self._telling])
         await self._descriptions.close()
         if self._access is not None:
             await self._access.stop()
@@ -405,6 +408,10 @@ class Host:
                 "the disk has failed and is out of service: %s", os.strerror(stats.disk_error)
             )
         self._reported_error = stats.disk_error
+        listed = stats.scrub.differing or stats.scrub.suspects
+        if listed and (self._telling is None or self._telling.done()):
+            telling = asyncio.to_thread(self._tell_snapshots)
+            self._telling = background.start(telling, "the task that lists snapshots for the scrub")
         self._beats += 1
         if self._founded != self._replicas.founded:  # a new copyset lacks all earlier epochs
             self._founded, self._epochs = self._replicas.founded, Epochs(self._engine)
@@ -493,14 +500,19 @@ class Host:
     def _look(self) -> tuple[Stats, list[Copyset], cluster_pb2.ScrubReport]:
         stats = self._engine.stats()
         bad = self._engine.bad_blocks() if stats.scrub.bad_blocks else ()
-        listed = stats.scrub.differing or stats.scrub.suspects
-        differences = self._engine.differences() if listed else ()
-        for file_id in {one.file_id for one in differences}:
-            self._engine.tell_snapshots(file_id, self._descriptions.snapshots(file_id))
+        differences = self._engine.differences() if stats.scrub.differing else ()
         copysets = self._engine.copysets()
         if not stats.disk_error:
             self._sizes.measure(copysets)
         return stats, copysets, reports.scrub_report(stats, bad, differences)
+
+    def _tell_snapshots(self) -> None:
+        """Gives the scrub the snapshots of the volumes in doubt. It waits for the disk."""
+        try:
+            for file_id in {one.file_id for one in self._engine.differences()}:
+                self._engine.tell_snapshots(file_id, self._descriptions.snapshots(file_id))
+        except OSError as error:
+            log.error("cannot tell the scrub the snapshots: %s", reason_of(error))
 
     async def _obey(self, response: cluster_pb2.HeartbeatResponse) -> None:
         """Does what the MDS says about replicas."""

@@ -19,7 +19,16 @@ from support.mds_requests import raise_epoch
 from support.process import free_address
 from support.waiting import LIMIT_S, eventually
 
-from gateway.chunkserver.engine_api import BadBlock, Copyset, Member, Progress, Scrub, Stats
+from gateway.chunkserver.descriptions import Descriptions
+from gateway.chunkserver.engine_api import (
+    BadBlock,
+    Copyset,
+    Difference,
+    Member,
+    Progress,
+    Scrub,
+    Stats,
+)
 from gateway.chunkserver.host import Host, Settings
 from gateway.chunkserver.mds_mark import MdsMark
 from gateway.client.mds import MdsClient
@@ -671,6 +680,25 @@ async def test_heartbeats_go_on_while_a_replica_is_deleted(tmp_path, caplog):
         deleted.set()
         await eventually(lambda: [r.member for r in engine.copysets()] == [1])
     assert not [r for r in caplog.records if r.levelno >= logging.WARNING]
+
+
+async def test_heartbeats_go_on_while_the_scrub_waits_for_the_descriptions(tmp_path, monkeypatch):
+    class SuspectingEngine(Engine):
+        def differences(self):
+            return [Difference(*[0] * len(Difference._fields))._replace(file_id=7)]
+
+        def tell_snapshots(self, file_id, snapshots):
+            told.append((file_id, snapshots))
+
+    mds, engine, read, told = ScriptedMds(), SuspectingEngine(), threading.Event(), []
+    monkeypatch.setattr(Descriptions, "snapshots", lambda *_: read.wait(LIMIT_S) and [1, 3])
+    engine.counters = STATS._replace(scrub=SCRUB._replace(suspects=1))
+    async with running(mds, engine, tmp_path):
+        await eventually(lambda: len(mds.heard) > 3)
+        assert not told
+        read.set()
+        await eventually(lambda: told)
+    assert told[0] == (7, [1, 3])
 
 
 async def test_heartbeats_go_on_while_the_mark_is_saved_until_the_disk_hangs(tmp_path, monkeypatch):
