@@ -60,8 +60,8 @@ def _show(results: Sequence[api.ScrubResult]) -> None:
             )
         if result.scrub.uncompared_copysets:
             click.echo(
-                f"chunkserver {result.id} compares {result.scrub.uncompared_copysets} copysets "
-                "later, when all their replicas are online, current and upgraded"
+                f"chunkserver {result.id} has not compared {result.scrub.uncompared_copysets} "
+                "copysets yet; it does so when all their replicas are online, current and upgraded"
             )
     incomplete = [r for r in results if r.scrub.omitted_chunks]
     for result in incomplete:

@@ -109,7 +109,7 @@ def test_two_replicas_that_differ_are_reported_after_an_upgrade_and_kept(stack_f
     odd = stack.data_folders[1]
     stack.chunkservers[1].stop()
     said = stack.copygate("scrub", "--wait", "1", status=1).stdout
-    assert "chunkserver 1 compares 1 copysets later" in said
+    assert "chunkserver 1 has not compared 1 copysets yet" in said
     _replace(odd, OLD)
     saved = bytearray((odd / "scrub").read_bytes()[:-32])  # as 0.7.0 wrote it
     struct.pack_into("<I", saved, 8, 2)
