@@ -278,7 +278,7 @@ static void a_comparison_is_made_up_for(uint64_t seed) {
     copy_wrongly(model, IN_SNAPSHOT);
     model_stop(model, away);
     for (uint64_t id = CHUNKS; id < CHUNKS + 40; id++) { // these cannot be compared either
-        cg_comparison_suspect(model_copyset(&model->member[(away + 1) % 3]), id, 0);
+        cg_comparison_suspect(model_copyset(&model->member[(away + 1) % 3]), id, VOLUME);
     }
     request++;
     model_until(model, others_have_ended, "the pass waits for a member that is down");

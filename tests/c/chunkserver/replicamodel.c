@@ -27,7 +27,6 @@
 #define ANSWER_NS (3 * CG_NS_PER_S)
 #define BROKEN_NS (20 * CG_NS_PER_MS) // until a connection is seen to be gone
 #define CLIENT    77U
-#define VOLUME    5U
 
 #define LIKE_ZEROS (UINT64_C(1) << 63) // in a stamp: its blocks have the checksum of zeros
 

@@ -16,6 +16,7 @@
 #include "simdisk.h"
 
 #define MEMBERS      4U
+#define VOLUME       5U
 #define CHUNKS       6U
 #define CHUNK_SIZE   (512U << 10)
 #define CHUNK_BLOCKS (CHUNK_SIZE / CG_BLOCK_SIZE)
