@@ -2,15 +2,18 @@
 """`copygate machine`: the services and disks of each machine."""
 
 from collections.abc import Iterable, Sequence
+from pathlib import Path
 
 import click
 
 from gateway.cli import machine_changes
-from gateway.cli.app import App, pairs, pass_app, table
+from gateway.cli.app import App, pairs, pass_app, setup_log, table
 from gateway.units import format_size
 lazy from gateway.api import machines
+lazy from gateway.daemon.folder import exclusive, make_folder
 lazy from gateway.health.machines import Machine, Service
 lazy from gateway.health.status import Chunkserver, Device
+lazy from gateway.network import files, service
 
 
 @click.group()
@@ -50,6 +53,19 @@ def info(app: App, name: str, check: bool) -> int:
 def report_disks(app: App) -> None:
     """Send the SMART data of this machine's disks. copygate-disk-health.service runs this."""
     machines.report_disks(app)
+
+
+@machine.command(hidden=True)
+@click.option("--settings", type=click.Path(path_type=Path), help="The file that setup writes.")
+@click.option("--run-dir", type=click.Path(path_type=Path), help="Directory for the state.")
+@pass_app
+def route(app: App, settings: Path | None, run_dir: Path | None) -> int:
+    """Keep the routes over the second network. copygate-network.service runs this."""
+    setup_log(app.log_level)
+    what = "the directory of copygate-network"
+    folder = make_folder(run_dir or files.RUN, what, "--run-dir")
+    with exclusive(folder, what, "--run-dir"):
+        return service.run(settings or files.SETTINGS, folder)
 
 
 def _show_list(found: Sequence[Machine]) -> None:

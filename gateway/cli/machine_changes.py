@@ -29,6 +29,7 @@ def token(app: App) -> None:
 @shared.disks_option
 @shared.witness_option
 @shared.address_option
+@shared.second_address_option
 @shared.token_option
 @shared.mount_check_option
 @shared.yes_option
@@ -45,6 +46,7 @@ def replace(
     yes: bool,
     dry_run: bool,
     witness: bool = False,
+    second_address: str | None = None,
 ) -> None:
     """Let this new or reinstalled machine replace a dead one.
 
@@ -64,6 +66,7 @@ def replace(
         replace=name,
         check_mounts=not no_mount_check,
         witness=witness,
+        second_address=second_address,
     )
     shared.set_up(app, request, token_file, yes=yes, dry_run=dry_run)
 
@@ -92,6 +95,31 @@ def set_address(app: App, address: str, yes: bool, dry_run: bool) -> None:
     """
     run.check_machine(is_resumable=True)
     shared.set_up(app, Request(address=address), yes=yes, dry_run=dry_run)
+
+
+@click.command("set-second-address")
+@click.argument("address", metavar="[IP]", type=shared.WORD, required=False)
+@click.option("--none", is_flag=True, help="Remove the second address, and use only the LAN.")
+@shared.dry_run_option
+@pass_app
+def set_second_address(app: App, address: str | None, none: bool, dry_run: bool) -> None:
+    """Add, change or remove this server's second address.
+
+    Two servers with second addresses send their TCP traffic to each other over that network, such
+    as a direct cable or a second switch. While it fails, they use the LAN, and `copygate status`
+    reports a fault. IO continues during a change.
+
+    First give IP to a port of its own, in a subnet that only the servers' second ports share. Open
+    UDP port 6704 on both networks, and the cluster's TCP ports on the second one too.
+
+    \b
+    copygate machine set-second-address 10.9.0.1
+    copygate machine set-second-address --none
+    """
+    if none == (address is not None):
+        raise click.UsageError("give either IP or --none")
+    run.check_machine()
+    shared.set_up(app, Request(second_address=address or ""), dry_run=dry_run)
 
 
 @click.command()
@@ -135,4 +163,4 @@ def replace_secrets(
     shared.replace_secrets(app, token_file, join=join, yes=yes, dry_run=dry_run)
 
 
-COMMANDS = (token, replace, remove, set_address, restart, reset)
+COMMANDS = (token, replace, remove, set_address, set_second_address, restart, reset)

@@ -20,6 +20,7 @@ lazy from gateway.setup.old_servers import plan
 @click.group(invoke_without_command=True, subcommand_metavar="")
 @shared.disks_option
 @shared.address_option
+@shared.second_address_option
 @click.option("--join", is_flag=True, help="Join a cluster instead of creating one.")
 @shared.witness_option
 @shared.token_option
@@ -59,6 +60,7 @@ def setup(
     yes: bool,
     dry_run: bool,
     witness: bool = False,
+    second_address: str | None = None,
     **mail: Any,
 ) -> None:
     """Create or join a cluster, or set its backups and mail.
@@ -73,6 +75,7 @@ def setup(
     \b
     copygate setup --disk /mnt/d1
     copygate setup --join --disk /mnt/d1
+    copygate setup --join --disk /mnt/d1 --second-address 10.9.0.2
     copygate setup --join --witness
     """
     if click.get_current_context().invoked_subcommand is not None:
@@ -89,6 +92,7 @@ def setup(
         check_mounts=not no_mount_check,
         settings=_settings(mail, backup_target, no_encryption=no_encryption),
         witness=witness,
+        second_address=second_address,
     )
     shared.set_up(app, request, token_file, yes=yes, dry_run=dry_run)
 

@@ -58,6 +58,10 @@ address_option = click.option(
     "--address", metavar="IP", type=WORD,
     help="Address of this machine (default: its only one, or that towards the cluster).",
 )  # fmt: skip
+second_address_option = click.option(
+    "--second-address", metavar="IP", type=WORD,
+    help="Address of this machine on a second network. See `copygate machine set-second-address`.",
+)  # fmt: skip
 disks_option = click.option(
     "--disk", "disks", multiple=True, metavar="DIRECTORY", type=WORD,
     help="Mount point of a data disk. Give it once for each disk.",

@@ -30,6 +30,7 @@ FAULTS_SHOWN = 10
 WARNINGS_SHOWN = 6
 ROWS_SHOWN = 6
 _AS_JSON = "copygate status --json"
+_NETWORKS = {"second": "second network", "lan": "LAN", "unknown": "unknown"}
 COLOURS = {"unavailable": "red", "full": "red", "degraded": "yellow"}
 
 
@@ -43,8 +44,8 @@ COLOURS = {"unavailable": "red", "full": "red", "degraded": "yellow"}
 )  # fmt: skip
 @click.option(
     "--ready", is_flag=True,
-    help="Like --check, but ignore the faults of single volumes and file systems. Use it in "
-    "readiness probes and between the steps of an upgrade.",
+    help="Like --check, but ignore the faults of single volumes, file systems and the second "
+    "network. Use it in readiness probes and between the steps of an upgrade.",
 )  # fmt: skip
 @pass_app
 def status(app: App, check: bool, ready: bool = False) -> int:
@@ -94,6 +95,11 @@ def _show(found: Status) -> None:
     gateways = [GatewayReport(gateway=one.name) for one in found.daemons if one.kind == "iscsi"]
     click.echo()
     machine.show_summary(machines.describe(Survey(found, gateways=gateways)))
+    links = [
+        (one.name, ", ".join(one.addresses), _NETWORKS[one.in_use], one.reason or "-")
+        for one in found.second_network
+    ]
+    _section(("between", "second addresses", "traffic takes", "reason"), links)
     if not found.links_only:
         _show_disks(found)
     show_bad_blocks(server.scrub for server in found.chunkservers)

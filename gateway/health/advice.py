@@ -54,6 +54,7 @@ def headline(status: Status) -> str:
             return f"DEGRADED: IO to volumes continues, but {some}file systems are not served"
         case "degraded" if status.ready:
             what = "volumes" if any(faults.of_volumes(status)) else "file systems"
+            what = "network links" if any(faults.of_network(status)) else what
             return f"DEGRADED: the servers work, but some {what} need attention"
         case "degraded":
             return "DEGRADED: IO continues, but the cluster needs attention"
@@ -105,7 +106,8 @@ def steps(status: Status) -> list[str]:
     hints = dict.fromkeys(fault.hint for fault in faults.of_file_systems(status) if fault.hint)
     single = [step for hint in of_volumes for step in hint.split(THEN)]
     single += [hint for hint in hints if hint not in of_volumes][:SHOWN]
-    return single if status.ready else [*_cluster(status), *single]
+    network = dict.fromkeys(fault.hint for fault in faults.of_network(status) if fault.hint)
+    return [*network, *([] if status.ready else _cluster(status)), *single]
 
 
 def _cluster(status: Status) -> list[str]:

@@ -11,13 +11,13 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 
 from gateway.base.results import NOT_IN_JSON, json_key
-from gateway.health import filesystems, outages, pairs
+from gateway.health import filesystems, outages, pairs, second_network
 from gateway.health.outages import Outage
 from gateway.health.status import Chunkserver, Pool, Status
 from gateway.units import format_period, format_size
 from gateway.volumes.attributes import FS_DEFAULT
 
-_VOLUME, _FILE_SYSTEM = "volume: ", "file system: "
+_VOLUME, _FILE_SYSTEM, _NETWORK = "volume: ", "file system: ", "network: "
 _OF_ONE_SERVER = (
     "silent", "self-check", "bad blocks", "differs", "slow", "space", "stalled", "outpaced",
 )  # fmt: skip
@@ -38,7 +38,7 @@ class Problem:
 
 def find(status: Status) -> list[Problem]:
     """Returns every reason why the cluster is not healthy. Ignores the verdict in `status`."""
-    return [*of_cluster(status), *of_volumes(status), *of_file_systems(status)]
+    return [*of_cluster(status), *of_volumes(status), *of_file_systems(status), *of_network(status)]
 
 
 def by_key(status: Status) -> dict[str, Problem]:
@@ -56,6 +56,8 @@ def is_unchecked(status: Status, key: str) -> bool:
     """Whether the fault with this key can be missing from the status although it lasts."""
     if key.startswith(_VOLUME):
         return bool(status.not_fit) or status.volumes_unchecked
+    if key.startswith(_NETWORK):
+        return any(one.reason and key == _NETWORK + one.name for one in status.second_network)
     kind, _, number = key.rpartition(" ")
     if kind in _OF_ONE_SERVER:
         return any(str(s.id) == number and s.needed and not s.online for s in status.chunkservers)
@@ -90,6 +92,17 @@ def of_file_systems(status: Status) -> Iterator[Problem]:
             yield Problem(*found, key=_FILE_SYSTEM + system.name)
     if status.file_systems_unchecked:
         yield Problem("the health of the file systems is not known yet", "repeat the command")
+
+
+def of_network(status: Status) -> Iterator[Problem]:
+    """Yields the faults of the second network, which do not keep the cluster from being ready."""
+    down = {one.machine for one in outages.find(status) if one.is_dead}
+    down |= {one.witness for one in status.etcd if one.witness and one.problem}
+    for link in status.second_network:
+        is_explained = link.code == second_network.NO_REPORT and not down.isdisjoint(link.machines)
+        if link.overdue and not is_explained:
+            what = f"the second network between {link.name} is not in use: {link.reason}"
+            yield Problem(what, link.hint, key=_NETWORK + link.name)
 
 
 def of_cluster(status: Status) -> list[Problem]:

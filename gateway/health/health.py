@@ -23,6 +23,7 @@ from gateway.health import (
     repair,
     restores,
     scrub,
+    second_network,
     single_paths,
     volumes,
 )
@@ -177,6 +178,7 @@ def describe(
         volume_problems=volumes.count(report.conditions, conditions),
         volumes_unchecked=report.conditions.incomplete,
         single_path_exports=single_paths.describe(report.conditions),
+        second_network=second_network.describe(report.second_network),
     )
     found = replace(found, warnings=(*found.warnings, *_file_service_warnings(found)))
     found = _with_file_systems(found, report.file_services)

@@ -8,6 +8,7 @@ from gateway.health.condition import VolumeCondition
 from gateway.health.filesystems import EtcdSpace, FileSystemHealth
 from gateway.health.repair import Repair
 from gateway.health.scrub import Scrub
+from gateway.health.second_network import NetworkLink
 from gateway.health.single_paths import SinglePathExport
 from gateway.units import format_period
 
@@ -409,8 +410,8 @@ class Status:
     links_only: bool = False
     """The cluster serves only linked volumes, so it needs no chunkserver and has no pool."""
     ready: bool = False
-    """Like `healthy`, but ignores the faults of single volumes and file systems. Probes and
-    upgrades wait for it."""
+    """Like `healthy`, but ignores the faults of single volumes, file systems and the second
+    network. Probes and upgrades wait for it."""
     volume_conditions: tuple[VolumeCondition, ...] = ()
     """The volumes that have a problem. Of those with only a late or failed job, it has ten."""
     volume_problems: dict[str, int] = field(default_factory=dict, hash=False)
@@ -427,6 +428,8 @@ class Status:
     """None unless replicas catch up or are rebuilt."""
     single_path_exports: tuple[SinglePathExport, ...] = ()
     """The iSCSI exports that would stop with one machine, in a cluster of several."""
+    second_network: tuple[NetworkLink, ...] = ()
+    """For each two servers that have second addresses."""
 
     @property
     def unserved_file_services(self) -> tuple[str, ...]:

@@ -11,6 +11,7 @@ from gateway.mds.doors.shared import Shared
 from gateway.mds.security.readiness import is_plain
 from gateway.mds.store.refusal import ClusterRefusalError
 from gateway.proto.daemons_pb2 import ListDaemonsResponse, ReportFileServiceResponse
+from gateway.proto.network_pb2 import ReportNetworkResponse
 from gateway.rpc.service import Handler, Peer, Reply
 
 
@@ -41,4 +42,12 @@ def handlers(context: Context, shared: Shared) -> dict[str, Handler]:
         context.file_services.note(request)
         return Reply(ReportFileServiceResponse(knows_names=True))
 
-    return {"ListDaemons": list_daemons, "ReportFileService": report_file_service}
+    async def report_network(request: Any, _: bytes, peer: Peer) -> Reply:
+        context.network.note(request)
+        return Reply(ReportNetworkResponse())
+
+    return {
+        "ListDaemons": list_daemons,
+        "ReportFileService": report_file_service,
+        "ReportNetwork": report_network,
+    }

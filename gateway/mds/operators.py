@@ -171,6 +171,8 @@ class Operators:
         response.version = self._version
         leaders = await context.store.run(file_services.registered)
         response.file_services.extend(context.file_services.describe(leaders))
+        addresses = await context.store.run(setup_records.second_addresses)
+        response.second_network.extend(context.network.describe(addresses))
         for address, problem in self._members().items():
             name = context.etcd_names.get(address)
             response.etcd.add(address=address, problem=problem or None, name=name)

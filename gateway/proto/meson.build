@@ -50,8 +50,8 @@ if get_option('python')
 
   custom_target(
     input: ['attributes.proto', 'cluster.proto', 'conditions.proto', 'daemons.proto', 'devices.proto',
-      'export.proto', 'limits.proto', 'moves.proto', 'nameserver2.proto', 'pools.proto',
-      'shared_state.proto', 'timeline.proto', 'web.proto'],
+      'export.proto', 'limits.proto', 'moves.proto', 'nameserver2.proto', 'network.proto',
+      'pools.proto', 'shared_state.proto', 'timeline.proto', 'web.proto'],
     output: 'calls.pyi',
     command: [py, files('../../packaging/call_stubs.py'), '@INPUT@'],
     capture: true,

@@ -316,7 +316,8 @@ class Actions:
             target, has_key="key_file" in values, no_encryption=no_encryption
         )
         if "no_encryption" in values:
-            _require_upgraded_servers()
+            # No service of an earlier release starts with a key in its configuration that it lacks.
+            require_release(installation.THIS.version, "no_encryption")
         if not target.startswith("/"):
             if not self._list_bucket(values) and is_undecided:
                 raise encryption.undecided_error(target)
@@ -373,13 +374,12 @@ class Actions:
             mailing.mail_test(mds, server, smtp.parse_addresses(to, "to"))
 
 
-def _require_upgraded_servers() -> None:
-    """No service of an earlier release starts with a key in its configuration that it lacks."""
+def require_release(version: str, feature: str) -> None:
     with session("machine") as mds:
         daemons = health.status(mds).daemons
     for one in daemons:
-        if one.kind == "mds" and releases.is_older(one.version or "0", installation.THIS.version):
+        if one.kind == "mds" and releases.is_older(one.version or "0", version):
             raise UnsupportedError(
-                f"{one.host or one.name} runs a release that does not know no_encryption",
+                f"{one.host or one.name} runs a release that does not know {feature}",
                 hint="upgrade all servers first",
             )

@@ -16,10 +16,8 @@ from gateway.health.status import Chunkserver, Pool, Status
 from gateway.setup import kept_disks, layout
 from gateway.setup.model import (
     DISK_PORT,
-    ETCD_PORT,
     FS_PORT,
-    MDS_PORT,
-    PEER_PORT,
+    SERVER_PORTS,
     SERVERS,
     WEB_PORT,
     Cluster,
@@ -35,7 +33,6 @@ from gateway.setup.model import (
 from gateway.units import format_size
 
 CLOCK_SKEW_S = 60
-SERVER_PORTS = (MDS_PORT, MDS_PORT + 1, ETCD_PORT, PEER_PORT, FS_PORT)
 DISK_OVERHEAD = 2 << 30
 """For a chunkserver's log and reserve."""
 HOST_FILE_SYSTEMS = ("ext4", "xfs", "btrfs")

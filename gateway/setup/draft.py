@@ -60,6 +60,7 @@ class Draft:
         if machine != self.facts.machine:
             disks = ", ".join(disk.data for disk in machine.disks)
             text = f"record this machine as {machine.name} at {machine.address}"
+            text += f" and {machine.second_address}" * bool(machine.second_address)
             text += f", with {disks}" * bool(disks)
             self.add(text, Actions.save_machine, machine)
 
@@ -99,8 +100,9 @@ class Draft:
 
     def start(self, *units: str) -> None:
         for unit in units:
-            if unit not in self.facts.applied.units:
-                self.add(f"enable and start {unit}", Actions.start, unit)
+            step = Step(f"enable and start {unit}", Actions.start, unit)
+            if unit not in self.facts.applied.units and step not in self.steps:
+                self.steps.append(step)
 
 
 def finished_server(facts: Facts) -> tuple[Draft, Server]:

@@ -1,17 +1,21 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The settings, files and units that a machine needs for its place in the cluster. Pure."""
 
+import hmac
 from pathlib import Path
 from typing import Any
 
 from gateway import config
 from gateway.api.system_files import unit as with_command
 from gateway.client import listed
+from gateway.network import files as network
 from gateway.rpc.endpoint import written
+from gateway.rpc.resolve import family_of
 from gateway.security.identity import PEM_FILE, SYSTEM_DIRECTORY, VARIABLE
 from gateway.setup.model import (
     DATA,
     FS_PORT,
+    SERVER_PORTS,
     WEB_PORT,
     Cluster,
     Disk,
@@ -42,6 +46,7 @@ SHARE_TIMER = "copygate-backup-share.timer"
 ETCD, MDS, FS = "copygate-etcd.service", "copygate-mds.service", "copygate-fs.service"
 WEB, FOLLOWER = "copygate-web.service", "copygate-setup.service"
 ISCSI = "copygate-iscsi.service"
+NETWORK, NETWORK_SETTINGS = "copygate-network.service", str(network.SETTINGS)
 GATEWAYS = ("copygate-nbd.service", ISCSI, WEB)
 _ETCD_KEYS = ("etcd", "etcd_ca", "etcd_cert", "etcd_key", "etcd_user", "etcd_password_file")
 _DISK_KEYS = ("wal_size", "backlog", "chunk_cache", "scrub_rate")
@@ -110,7 +115,23 @@ def files(machine: Machine, cluster: Cluster, facts: Facts) -> dict[str, str]:
             wanted[ETCD_CA] = cluster.secrets.etcd_certificate
             wanted[f"{ETC}/etcd/member.env"] = _etcd_variables(server)
             wanted[_drop_in(MDS)] = _start_condition(facts.command)
+    if machine.second_address:
+        wanted[NETWORK_SETTINGS] = _network(machine, cluster).encode()
     return wanted
+
+
+def _network(machine: Machine, cluster: Cluster) -> network.Settings:
+    """The probes' key derives from one that all servers have, and is replaced with it."""
+    peers = tuple(
+        network.End(one.address, one.second_address)
+        for one in cluster.servers
+        if one.uid != machine.uid
+        and one.second_address
+        and family_of(one.address) == family_of(machine.address)
+    )
+    ports = (*SERVER_PORTS, *(disk.port for disk in machine.disks))
+    key = hmac.digest(cluster.secrets.etcd_key.encode(), b"second network", "sha256").hex()
+    return network.Settings(network.End(machine.address, machine.second_address), peers, ports, key)
 
 
 def _start_condition(command: str) -> str:

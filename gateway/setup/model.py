@@ -12,11 +12,14 @@ from typing import Any
 from gateway.api.copysets import Copyset
 from gateway.errors import BusyError, InvalidArgumentError
 from gateway.health.status import Status
+from gateway.network.files import End
+from gateway.network.obstacles import Obstacle
 from gateway.rpc.endpoint import written
 
 SERVERS = 3
 """The first machines run etcd, an MDS and a file metadata service. A witness runs only etcd."""
 MDS_PORT, ETCD_PORT, PEER_PORT, DISK_PORT, FS_PORT, WEB_PORT = 6700, 6702, 6703, 6710, 6730, 6780
+SERVER_PORTS = (MDS_PORT, MDS_PORT + 1, ETCD_PORT, PEER_PORT, FS_PORT)
 DATA = Path("/var/lib/copygate")
 Tables = Mapping[str, Mapping[str, Any]]
 
@@ -114,6 +117,7 @@ class Machine:
     given_up_by: tuple[str, ...] = ()
     """The servers that have continued without this one, which has therefore stopped."""
     is_witness: bool = False
+    second_address: str = ""
 
     def at(self, pending: Pending, stage: Stage = Stage.BEGUN, moves_to: str = "") -> Machine:
         return replace(self, pending=pending, stage=stage, moves_to=moves_to)
@@ -157,11 +161,14 @@ class Server:
     keeps_disks: bool = False
     """It was given up, but its disks were not."""
     is_witness: bool = False
+    second_address: str = ""
 
     def __post_init__(self) -> None:
         checked_name(self.name)
         checked_name(self.uid)
         ipaddress.ip_address(self.address.replace("%", " "))
+        if self.second_address:
+            End(self.address, self.second_address)
 
     @property
     def mds(self) -> str:
@@ -272,6 +279,8 @@ class Request:
     repairs: bool = field(default=True, compare=False)
     """A lost member of etcd is replaced. That is for the user to start."""
     witness: bool = False
+    second_address: str | None = None
+    """Empty to remove it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -337,6 +346,9 @@ class Facts:
     """Copygate's file systems are mounted."""
     busy_ports: frozenset[int] = frozenset()
     has_address: bool = True
+    has_second_address: bool = True
+    second_obstacle: Obstacle | None = None
+    """These two are about the second address of the request."""
     missing_packages: frozenset[str] = frozenset()
     etcd_version: tuple[int, int] | None = None
     lacks_etcd_member: bool = False

@@ -36,6 +36,8 @@ from gateway.errors import (
 from gateway.health import health
 from gateway.iscsi import launch
 from gateway.iscsi.export_records import list_exports
+from gateway.network.files import End
+from gateway.network.obstacles import Obstacle
 from gateway.rpc import resolve
 from gateway.rpc.endpoint import parse_endpoint
 from gateway.security.identity import PEM_FILE
@@ -57,6 +59,7 @@ from gateway.setup.model import (
     Tables,
 )
 from gateway.textfile import read_text
+lazy from gateway.network import interfaces
 
 _FILES = (
     *(layout.ENVIRONMENT, layout.UP_GATEWAY, f"{layout.ETC}/*.env", f"{layout.ETC}/etcd/*"),
@@ -87,6 +90,8 @@ def observe(request: Request, *, asks_cluster: bool = True) -> Facts:
     is_fresh = machine is None or not machine.is_done or witness.grows(machine, request)
     has_address = addresses.is_usable(address)
     sources = addresses.sources(cached) if has_address else ()
+    second = request.second_address or ""
+    has_second = addresses.is_usable(second)
     may_repair = request.repairs and not is_fresh
     server = cached.server(machine) if machine and cached and cached.has_own_etcd else None
     return Facts(
@@ -106,6 +111,8 @@ def observe(request: Request, *, asks_cluster: bool = True) -> Facts:
         has_mounts=is_fresh and any(one.kind == "fuse.copygate" for one in data_disk.mounts()),
         busy_ports=frozenset(busy_ports(address) if is_fresh or request.disks else ()),
         has_address=has_address,
+        has_second_address=has_second,
+        second_obstacle=second_obstacle(address, second) if has_address and has_second else None,
         missing_packages=frozenset(_missing_packages() if is_fresh else ()),
         lacks_etcd_member=bool(
             may_repair and server and cached and etcd_repair.lacks_member(server, cached)
@@ -118,6 +125,11 @@ def observe(request: Request, *, asks_cluster: bool = True) -> Facts:
         etcd_version=etcd_version.installed() if is_fresh else None,
         stale_units=tuple(unit for unit in (layout.MDS, layout.FS) if _is_stale(unit, active)),
     )
+
+
+def second_obstacle(address: str, second: str) -> Obstacle | None:
+    is_same_version = resolve.family_of(address) == resolve.family_of(second)
+    return interfaces.inspect(End(address, second)) if is_same_version else None
 
 
 def observe_despite_denial() -> Facts:
@@ -156,7 +168,7 @@ def _own_address(request: Request, seeds: Sequence[str]) -> str:
     """The address towards the cluster, or else the machine's only one. Empty if there is none."""
     for server in token_text.decode(request.token).addresses if request.token else seeds:
         return resolve.source_towards(resolve.resolve(parse_endpoint(server))[0])
-    found = addresses.own()
+    found = [one for one in addresses.own() if one != request.second_address]
     found = [one for one in found if ":" not in one] or found
     return found[0] if len(found) == 1 else ""
 

@@ -24,6 +24,8 @@ from gateway.setup.model import (
 )
 from gateway.setup.old_servers import actions as old_servers_actions
 from gateway.setup.remove import plan as remove
+from gateway.setup.second_address import actions as second_address_actions
+from gateway.setup.second_address import plan as second_address
 from gateway.setup.step import Step
 
 _SELECTION = ("volumes", "groups", "all_volumes")
@@ -33,7 +35,7 @@ _MACHINE_ROLES = ("chunkserver", "gateway")
 def plan(request: Request, facts: Facts) -> list[Step]:
     """Raises the errors of `checks`."""
     checks.check_request(request, facts)
-    machine = _machine(request, facts)
+    machine = second_address.requested(request, facts, _machine(request, facts))
     if request.join and facts.machine is None and not facts.has_joined:
         text = "join with the token, and learn this machine's place in the cluster"
         return [Step(text, Actions.join, request.token or "", machine).replanning()]
@@ -88,13 +90,16 @@ class _Planner(Draft):
         if (unfinished := self._take_place()) is not None:
             text = f"wait until the setup of {unfinished.name} has finished"
             return [Step(text, Actions.wait, unfinished.name).replanning()]
+        second_address.check(self)
         if not self.machine.is_founder and "machine" not in facts.identities:
             self._enrol()
         self._share_settings()
         self.keep_copy()
+        second_address.record(self)
         self.write_files(self._request.settings)
         if self.server is not None:
             self._start_server(self.server)
+        second_address.start_or_stop(self)  # before the copies
         if self.machine.is_witness:
             self._pair()
         else:
@@ -102,6 +107,9 @@ class _Planner(Draft):
                 self._start_services()
             self._start_disks()
         self._finish()
+        if self._request.second_address and self.steps:
+            text = "wait until the second network is in use"
+            self.add(text, second_address_actions.await_use, self.machine.name)
         if self._request.remove:
             remove.plan(self, self._request.remove)
         return self.steps
@@ -111,9 +119,8 @@ class _Planner(Draft):
         facts, machine, cluster = self.facts, self.machine, self.cluster
         places = (facts.places.get(disk.data.removesuffix("/copygate")) for disk in machine.disks)
         free = sum(max(0, place.free_bytes - checks.DISK_OVERHEAD) for place in places if place)
-        own = Server(
-            machine.name, machine.address, machine.uid, free, is_witness=machine.is_witness
-        )
+        own = Server(machine.name, machine.address, machine.uid, free)
+        own = replace(own, is_witness=machine.is_witness, second_address=machine.second_address)
         if machine.is_founder and not cluster.servers:
             has_own_etcd = "etcd" not in facts.config.get("mds", {})
             self.cluster = replace(cluster, servers=(own,), has_own_etcd=has_own_etcd)

@@ -5,6 +5,7 @@ import contextlib
 import logging
 import os
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
@@ -49,6 +50,7 @@ from gateway.setup.replace_secrets import plan as secrets_plan
 from gateway.setup.reset import plan as reset
 from gateway.setup.restart import actions as restart_actions
 from gateway.setup.restart import plan as restart
+from gateway.setup.second_address import reporter
 from gateway.setup.set_address import plan as set_address
 from gateway.setup.step import Step
 from gateway.setup.web_page import WebPage
@@ -286,6 +288,7 @@ def _status(local: state.Local, settle_s: float) -> Status | None:
 
 def follow() -> None:
     """Applies the changes that setup makes on other machines, and renews certificates. Forever."""
+    threading.Thread(target=reporter.report_always, name="network", daemon=True).start()
     due_s, problem = 0.0, ""
     followed: int | None = None
     while True:

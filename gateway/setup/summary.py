@@ -27,6 +27,19 @@ def _of_exports(status: Status) -> Iterator[tuple[str, str]]:
     yield from ((one.what, one.hint) for one in problems if one.code == "path_lost")
 
 
+def _of_network(cluster: Cluster, status: Status) -> Iterator[str]:
+    names = [one.name for one in cluster.servers if one.second_address]
+    if len(names) == 1:
+        yield f"Only {names[0]} has a second address, so the second network is not in use yet."
+    for link in status.second_network if names else ():
+        name = f"second network between {link.name}"
+        yield (
+            f"Warning: the {name} is not in use: {link.reason}; {link.hint}"
+            if link.reason
+            else f"The {name} is in use."
+        )
+
+
 def missing_servers(cluster: Cluster, status: Status) -> Iterator[str]:
     yield "  there are fewer than three servers; to add one: copygate machine token"
     for name in cluster.awaited:
@@ -74,6 +87,7 @@ def describe(cluster: Cluster, status: Status | None) -> list[str]:
             *(f"Fault: {fault}" for fault in status.faults),
         ]
     lines += [f"Warning: {what}; {hint}" for what, hint in _of_exports(status)]
+    lines += _of_network(cluster, status)
     unfinished = (one.name for one in cluster.servers if not one.is_ready)
     lines += [
         f"The setup of {name} is unfinished: run `copygate setup` there." for name in unfinished

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Debian 12 machines with systemd as PID 1, in namespaces, on a network without a route out.
 
-Machine N has the address 10.0.0.N. Mount sandboxes work in them, but cgroup limits do not, and they
-have no block devices. They are no security boundary.
+Machine N has the address 10.0.0.N, and 10.9.0.N if it gets a second port. Mount sandboxes work in
+them, but cgroup limits do not, and they have no block devices. They are no security boundary.
 """
 
 import contextlib
@@ -155,6 +155,7 @@ class Network:
 class Machine:
     def __init__(self, network, number, name, packages):
         self.number, self.name, self.address = number, name, f"10.0.0.{number}"
+        self.second_address = f"10.9.0.{number}"
         self.dropped = _DROPPED
         """The capabilities that it lacks from its next boot, in the words of setpriv."""
         self._network, self._packages, self._process = network, packages, None
@@ -193,6 +194,16 @@ class Machine:
             self.run(_REINSTALL)
         else:
             self.install(self._network.packages, "--reinstall")
+
+    def add_second_port(self):
+        """At the switch bridge1, as its port secondN. Repeat this after a boot."""
+        port, network = f"second{self.number}", self._network
+        network.shell("ip link add bridge1 up type bridge", check=False)
+        network.shell(f"ip link delete {port}", check=False)
+        network.shell(
+            f"ip link add {port} up master bridge1 type veth peer eth1 netns {self._init}"
+        )
+        self.run(f"ip address add {self.second_address}/24 dev eth1; ip link set eth1 up")
 
     def add_disk(self, path, fstab=True):
         """Mounts an empty directory of the host, and returns its path on the machine."""
@@ -251,7 +262,8 @@ class Machine:
     def cut(self):
         """Ends the machine without a packet. The host's page cache survives that."""
         if self.is_on:
-            self._network.shell(f"ip link set port{self.number} down", check=False)
+            for port in ("port", "second"):
+                self._network.shell(f"ip link set {port}{self.number} down", check=False)
             with contextlib.suppress(ValueError, ProcessLookupError):
                 os.kill(int(self._init), signal.SIGKILL)
             self._process.wait(LIMIT_S)

@@ -132,9 +132,12 @@ REASONS = {
     "mds migrate": "it works on stopped servers, and a campaign keeps its kind of store",
     "nbd upgrade": "it replaces a process and changes no stored state",
     "setup, setup check-server, setup duty, setup follow, check-disk, report unit-result, "
-    "machine report-disks": ("they need machines with systemd, which only tests/systemd has"),
+    "machine report-disks, machine route": (
+        "they need machines with systemd, which only tests/systemd has"
+    ),
     "disk add, disk remove, disk replace, machine remove, machine replace, machine reset, "
     "machine restart, machine set-address, machine token, cluster replace-secrets, "
+    "machine set-second-address, "
     "recover etcd, recover from-disks, recover last-server, recover old-servers": (
         "they change the machines of setup, which only tests/systemd has"
     ),

@@ -48,7 +48,7 @@ def test_it_is_hardened_and_its_command_exists(unit: Path) -> None:
     if unit.stem in (*FREQUENT, "copygate-job-failed@"):
         # A timer runs them again.
         wanted = [line for line in wanted if not line.startswith("Restart=")]
-    if unit.stem == "copygate-portal":
+    if unit.stem in ("copygate-portal", "copygate-network"):
         assert "AmbientCapabilities=CAP_NET_ADMIN CAP_NET_RAW" in lines
         wanted = [FOR_PORTAL.get(line.partition("=")[0], line) for line in wanted]
     if unit.stem in ("copygate", "copygate-nbd", "copygate-nbd@"):  # to find a TCP client's user
@@ -73,7 +73,7 @@ def test_it_waits_for_the_addresses_of_a_cluster(unit: Path) -> None:
 def test_every_unit_that_reaches_chunkservers_has_a_drop_in_for_rdma():
     others = {"copygate-mds", "copygate-mds-backup", "copygate-report", "copygate-backup-share"}
     others |= {"copygate-etcd", "copygate-setup", "copygate-job-failed@", "copygate-disk-health"}
-    others |= {"copygate-portal"}
+    others |= {"copygate-portal", "copygate-network"}
     assert set(DROP_INS) == {unit.stem for unit in DAEMONS} - others
 
 

@@ -19,6 +19,7 @@ from gateway.mds.copysets import changes, copysets, fencing, identity, pool, sur
 from gateway.mds.copysets.liveness import Liveness, Transfers
 from gateway.mds.copysets.pairs import Pairs
 from gateway.mds.copysets.table import CopysetTable, Usable
+from gateway.mds.doors.network import NetworkReports
 from gateway.mds.rebuild import recover
 from gateway.mds.rebuild.age import Age
 from gateway.mds.rebuild.coverage import Coverage
@@ -78,6 +79,7 @@ class Context:
         self.transfers = Transfers()
         self.used_pools = provisioned.UsedPools()
         self.file_services = FileServices(now_ms)
+        self.network = NetworkReports(now_ms)
         self.table = CopysetTable() if table is None else table
         self._has_table = table is not None
         self.pairs = Pairs(self.table, self.liveness)

@@ -202,6 +202,7 @@ RULES: dict[str, dict[str, Rule | Maker]] = {
         "ListCopysets": Rule(OBSERVERS | CHUNKSERVERS),
         "ListDaemons": Rule(OBSERVERS | METADATA_SERVERS | CHUNKSERVERS),
         "ReportFileService": Rule(ALL_VOLUMES),
+        "ReportNetwork": Rule(METADATA_SERVERS),
         "ListPools": _OBSERVE,
         "GetTimeline": Rule(OBSERVERS | METADATA_SERVERS),  # its faults name volumes of every scope
         "GetTopology": Rule(READERS),  # whoever creates a volume chooses its pool

@@ -46,6 +46,15 @@ def mark_given_up(txn: Transaction, status: cl.ClusterStatusResponse) -> None:
                 disk.given_up = "machine" if kept[disk.server] else "disk"
 
 
+def second_addresses(txn: Transaction) -> dict[str, str]:
+    """By the names of the servers that have one."""
+    with contextlib.suppress(DamagedRecordError, LookupError, TypeError, ValueError):
+        servers = json.loads(_get(txn, "cluster").public)["servers"]
+        found = (one for one in servers if one.get("second_address"))
+        return {str(one["name"]): str(one["second_address"]) for one in found}
+    return {}
+
+
 def _get(txn: Transaction, name: str) -> sec.SetupRecord:
     return get_record(txn, Space.CLUSTER, _key(name), sec.SetupRecord) or sec.SetupRecord()
 

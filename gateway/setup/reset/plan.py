@@ -120,7 +120,8 @@ def _can_hold_data(draft: Draft, contents: Contents) -> bool:
 def _units(facts: Facts, machine: Machine) -> tuple[str, ...]:
     """In the order in which they stop. A unit whose start has failed is not in `applied`."""
     disks = (disk.unit for disk in machine.disks)
-    known = (layout.MDS, layout.FS, *disks, *layout.GATEWAYS, *facts.applied.units, layout.FOLLOWER)
+    first = (*[layout.NETWORK] * bool(machine.second_address), layout.MDS, layout.FS)
+    known = (*first, *disks, *layout.GATEWAYS, *facts.applied.units, layout.FOLLOWER)
     return tuple(unit for unit in reversed(dict.fromkeys(known)) if unit != layout.ETCD)
 
 

@@ -19,6 +19,7 @@ LATER = (
     "copygate-fs@*",
     layout.ISCSI,
     layout.WEB,
+    layout.NETWORK,
     "copygate-replicate@*",
 )
 RELOADED = ("copygate-nbd.service", "copygate-nbd@*")

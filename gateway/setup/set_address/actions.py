@@ -9,6 +9,7 @@ from gateway.api.users import Users
 from gateway.errors import UnavailableError
 from gateway.health import health
 from gateway.health.status import Status
+from gateway.network.obstacles import Obstacle
 from gateway.rpc.endpoint import Endpoint
 from gateway.rpc.resolve import family_of
 from gateway.rpc.sockets import accepts
@@ -30,6 +31,7 @@ class Move:
     status: Status | None = None
     silent: tuple[Server, ...] = ()
     """The other servers that do not answer a connection from the address."""
+    is_on_second_network: bool = False
 
 
 def observe_move(address: str, machine: Machine, cluster: Cluster, *, asks_cluster: bool) -> Move:
@@ -46,7 +48,9 @@ def observe_move(address: str, machine: Machine, cluster: Cluster, *, asks_clust
         and family_of(one.address) == family_of(address)  # or no connection can have both
         and not accepts(Endpoint(one.address, port), PROBE_S, source=address)
     )
-    return Move(address, True, frozenset(observe.busy_ports(address)), status, silent)
+    second = machine.second_address
+    is_second = bool(second) and observe.second_obstacle(address, second) is Obstacle.INTERFACE
+    return Move(address, True, frozenset(observe.busy_ports(address)), status, silent, is_second)
 
 
 def move_member(actions: Actions, own: Server, cluster: Cluster) -> None:

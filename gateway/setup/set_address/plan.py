@@ -5,10 +5,11 @@ from dataclasses import replace
 
 from gateway.errors import BusyError, ConfigError, ExistsError, NotFoundError
 from gateway.rpc.endpoint import parse_endpoint, written
+from gateway.rpc.resolve import family_of
 from gateway.setup import addresses, checks, layout, services, state
 from gateway.setup.actions import Actions
 from gateway.setup.draft import Draft, unreachable
-from gateway.setup.model import Facts, Machine, Pending, Request, Server, Stage
+from gateway.setup.model import SERVER_PORTS, Facts, Machine, Pending, Request, Server, Stage
 from gateway.setup.observe import observe
 from gateway.setup.set_address import actions
 from gateway.setup.set_address.actions import Move
@@ -86,6 +87,8 @@ def _check(draft: Draft, move: Move) -> None:
     machine, status = draft.machine, move.status
     checks.check_address(move.address, is_usable=move.is_usable)
     others = [one for one in draft.cluster.servers if one != draft.server]
+    if machine.second_address:
+        _check_second(machine, move)
     owners = {one.address: one.name for one in others}
     for disk in status.chunkservers if status else ():
         if disk.server != machine.name:
@@ -97,7 +100,7 @@ def _check(draft: Draft, move: Move) -> None:
             _check_reach(move)
         return  # the machine is half moved, and the cluster need not be ready
     if not machine.pending:
-        ports = [*checks.SERVER_PORTS, *(disk.port for disk in machine.disks)]
+        ports = [*SERVER_PORTS, *(disk.port for disk in machine.disks)]
         checks.check_ports(ports, replace(draft.facts, busy_ports=move.busy_ports))
     for other in others:
         if not other.is_ready:
@@ -116,6 +119,16 @@ def _check(draft: Draft, move: Move) -> None:
         raise BusyError(
             "the cluster is not ready, so restarting this machine's services could stop its IO",
             hint="see `copygate status`, and move one machine at a time",
+        )
+
+
+def _check_second(machine: Machine, move: Move) -> None:
+    is_same_version = family_of(move.address) == family_of(machine.second_address)
+    if move.is_on_second_network or not is_same_version:
+        raise ConfigError(
+            f"{move.address} does not go with the second address {machine.second_address}, which "
+            "needs the same IP version, and another interface and subnet",
+            hint="first run: copygate machine set-second-address --none",
         )
 
 

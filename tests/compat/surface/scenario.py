@@ -147,7 +147,7 @@ NOT_RUN = {
     "needs a mail server": ("report mail",),
     "needs systemd": (
         *("check-disk", "report unit-result", "setup", "setup duty", "setup follow"),
-        "setup check-server",
+        *("setup check-server", "machine route", "machine set-second-address"),
         *("disk add", "disk remove", "disk replace", "cluster replace-secrets"),
         *("machine remove", "machine replace", "machine reset", "machine restart"),
         *("machine set-address", "machine token", "recover", "recover etcd"),

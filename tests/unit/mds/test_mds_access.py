@@ -51,7 +51,7 @@ TABLE = {
     "admin monitor mds chunkserver": "ListDaemons",
     "admin chunkserver": "RecordDisks",
     "admin mds gateway": "GetSetup RecordUnit",
-    "mds": "SetSetup",
+    "mds": "SetSetup ReportNetwork",
     "admin": """
         ChangeOwner PutExport DeleteExport BeginMove NoteMove CopySnapshot FenceMove FinishMove
         CancelMove Recover ForceCopyset ListLosses ApplyTopology StartScrub MoveReplica CancelChange
