@@ -14,6 +14,7 @@ lazy from importlib.metadata import version
 
 import click
 
+from gateway.cli import repeated_options
 from gateway.cli.app import App, fail, setup_log, shared_options
 from gateway.errors import (
     BusyError,
@@ -258,6 +259,7 @@ def _os_error(error: OSError) -> CopygateError:
 
 def _run(arguments: list[str], app: App) -> int:
     try:
+        repeated_options.check(cli, arguments)
         result = cli.main(
             arguments,
             prog_name="copygate",
