@@ -40,6 +40,9 @@ class GatewaySession:
     gateway: str
     initiator: str
     address: str
+    chap_user: str | None = None
+    chap_outdated: bool = False
+    """Its account has been changed or removed, so its next login may be refused."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,7 +106,9 @@ def describe(session: Session, path: str) -> ExportConnections:
         volume=path,
         export=export,
         sessions=tuple(
-            GatewaySession(name, found.initiator, found.address)
+            GatewaySession(
+                name, found.initiator, found.address, found.chap_user or None, found.chap_outdated
+            )
             for name in sorted(logins)
             for found in logins[name].sessions
         ),

@@ -10,6 +10,7 @@ from gateway.base.results import NOT_IN_JSON, OMIT_IF_NONE
 from gateway.base.session import Session
 from gateway.errors import CopygateError, NotFoundError, StorageError
 from gateway.health import paths
+from gateway.iscsi import accounts
 from gateway.proto.export_pb2 import ExportEntry, GatewayReport
 from gateway.proto.iscsi_pb2 import ExportLun, ExportRecord, GatewayPortals, LunState
 from gateway.volumes import namespace
@@ -78,6 +79,8 @@ class Export:
     discovery_chap: bool = False
     floating: str | None = field(default=None, metadata=OMIT_IF_NONE)
     """The floating address, as ADDRESS/BITS."""
+    chap_users: tuple[str, ...] = ()
+    """All CHAP accounts, oldest first. `chap_user` is the first."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,6 +145,7 @@ def describe(
         damaged=entry.damaged,
         discovery_chap=record.discovery_chap,
         floating=record.floating or None,
+        chap_users=tuple(accounts.of(record)),
     )
 
 

@@ -4,7 +4,6 @@
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -75,6 +74,8 @@ class Exported:
     """With `all_gateways` or a floating address: the target's gateways, and those omitted."""
     omitted: tuple[Omitted, ...] | None = field(default=None, metadata=OMIT_IF_NONE)
     floating: str | None = field(default=None, metadata=OMIT_IF_NONE)
+    chap_users: tuple[str, ...] | None = field(default=None, metadata=OMIT_IF_NONE)
+    """If the call has named an account: all that the target has now."""
 
     @property
     def urls(self) -> list[str]:
@@ -102,6 +103,9 @@ class InitiatorSession:
     connection: int
     initiator: str
     address: str
+    chap_user: str | None = None
+    chap_outdated: bool = False
+    """Its account has been changed or removed, so its next login may be refused."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -167,6 +171,8 @@ class Exports:
         floating: str | None = None,
         force: bool = False,
         shared: bool | None = None,
+        add_chap: tuple[str, str] | None = None,
+        remove_chap: Sequence[str] | None = None,
     ) -> Exported:
         """Exports a volume or snapshot, or changes its export; omitted settings keep their values.
 
@@ -175,6 +181,9 @@ class Exports:
         takes all omitted settings from the volume's last one. `only_new` raises ExistsError instead
         of changing a target, which other volumes may share. With `if_revision`, it raises
         NotFoundError unless the target exists and has that revision; see `connections`.
+
+        `chap` becomes the target's only account. `add_chap` adds an account or changes its secret,
+        and `remove_chap` names the users of accounts to remove.
 
         A new writable LUN admits one host at a time. `shared` admits several, which must coordinate
         their writes, as the nodes of a failover cluster do.
@@ -193,7 +202,7 @@ class Exports:
 
         Without `force`, raises BusyError for a block size that does not suit the volume's
         partitions, for another volume's former LUN, and if a host that is logged in would lose
-        the disk or the right to write it.
+        the disk, the right to write it or its CHAP account.
         """
         if floating is not None and (gateway or portals or group is not None or network):
             raise InvalidArgumentError(
@@ -208,7 +217,8 @@ class Exports:
         if network is not None and not all_gateways:
             raise InvalidArgumentError("--network requires --all-gateways")
         subnet = None if network is None else parse_network(network)
-        rules.check_chap_choice(disable=no_chap, enable=bool(chap or mutual_chap))
+        has_accounts = bool(chap or add_chap or remove_chap)
+        rules.check_chap_choice(disable=no_chap, enable=has_accounts or bool(mutual_chap))
         if block_size not in (None, *rules.BLOCK_SIZES):
             raise InvalidArgumentError(f"the block size must be 512 or 4096, not {block_size}")
         change = records.Change(
@@ -224,6 +234,8 @@ class Exports:
             portals=listed(portals) if portals else None,
             acl=None if acl is None else listed(acl),
             chap=_account(chap, "--chap"),
+            add_chap=_account(add_chap, "--add-chap"),
+            remove_chap=listed(remove_chap or ()),
             no_chap=no_chap,
             mutual=_account(mutual_chap, "--mutual-chap"),
             anyone=anyone,
@@ -254,6 +266,12 @@ class Exports:
             address = record.floating if floating is None else floating
             return export_floating.choose(session, record, address)
 
+        def check(old: ExportRecord, new: ExportRecord) -> None:
+            export_floating.check_change(session, old, new)
+            export_guards.check_releases(session, old, new, force=force)
+            if not force:
+                export_guards.check_accounts(session, old, new, whole=chap is not None)
+
         done = put_change(
             session,
             change,
@@ -264,7 +282,7 @@ class Exports:
             choose_gateways=choose,
             fixed_portals=subnet is not None,
             refuse_reuse=lun is not None and not force,
-            check=partial(export_floating.check_change, session),
+            check=check,
         )
         here = self._local("settle", revision=done.revision, iqn=done.iqn)
         result = Exported(
@@ -275,6 +293,7 @@ class Exports:
             lun=done.lun,
             lun_reused=done.lun_reused,
             detected_block_size=done.detected_block_size,
+            chap_users=done.chap_users if has_accounts else None,
             unconfirmed=export_confirmation.wait(
                 session, done.iqn, done.revision, serving.get(done.iqn, ())
             ),
@@ -368,7 +387,11 @@ class Exports:
         targets = here["targets"]
         return GatewaySessions(
             here["gateway"],
-            tuple(InitiatorSession(t["iqn"], **c) for t in targets for c in t["sessions"] or []),
+            tuple(
+                InitiatorSession(t["iqn"], **c, **t.get("accounts", {}).get(str(c["session"]), {}))
+                for t in targets
+                for c in t["sessions"] or []
+            ),
             tuple(t["iqn"] for t in targets if t["sessions"] is None),
             tuple(RefusedLogin(t["iqn"], **login) for t in targets for login in t["refused"]),
         )
@@ -413,10 +436,19 @@ class Exports:
         return ExportResized(path, wanted, before, targets)
 
     def connect_script(
-        self, volume: str, system: str, *, addresses: Sequence[str] = ()
+        self,
+        volume: str,
+        system: str,
+        *,
+        addresses: Sequence[str] = (),
+        chap_user: str | None = None,
     ) -> ConnectScript:
-        """A script that connects a "windows" or "linux" initiator to the volume's export."""
-        return export_script.generate(self._session, volume_path(volume), system, listed(addresses))
+        """A script that connects a "windows" or "linux" initiator to the volume's export.
+
+        `chap_user` is required if the target has several accounts.
+        """
+        path = volume_path(volume)
+        return export_script.generate(self._session, path, system, listed(addresses), chap_user)
 
     def _ask(self, request: str, **fields: object) -> dict[str, Any]:
         return control.ask(control.folder_to_ask(self._run_dir), ask=request, **fields)

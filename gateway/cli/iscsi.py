@@ -14,6 +14,7 @@ from gateway.cli import iscsi_list
 from gateway.cli.app import SIZE, VOLUME, App, pass_app, setup_log, table, timeout_option
 from gateway.cli.daemons import METRICS, metrics_endpoint
 from gateway.cli.iscsi_connect import connect_script
+from gateway.errors import InvalidArgumentError
 from gateway.units import format_size
 lazy from gateway.api.export_confirmation import Unconfirmed
 lazy from gateway.api.exports import Exported, Exports
@@ -79,10 +80,22 @@ _RUN_DIR = click.option(
     "--acl", multiple=True, metavar="IQN|any",
     help="Initiator that is allowed to log in. Can be given more than once.",
 )  # fmt: skip
-@click.option("--chap", metavar="USER", help="CHAP user name that initiators log in with.")
+@click.option(
+    "--chap", metavar="USER",
+    help="CHAP user name that initiators log in with. It becomes the only account of the target.",
+)  # fmt: skip
+@click.option(
+    "--add-chap", metavar="USER",
+    help="Add a CHAP account, or change its secret, and keep the other accounts.",
+)  # fmt: skip
+@click.option(
+    "--remove-chap", multiple=True, metavar="USER",
+    help="Remove a CHAP account. Can be given more than once.",
+)  # fmt: skip
 @click.option(
     "--chap-secret-file", type=click.Path(path_type=Path, dir_okay=False, allow_dash=True),
-    help="File with the CHAP secret (12 to 16 characters). Use - for standard input.",
+    help="File with the secret for --chap or --add-chap (12 to 16 characters). Use - for standard "
+    "input.",
 )  # fmt: skip
 @click.option(
     "--mutual-chap", metavar="USER",
@@ -94,8 +107,7 @@ _RUN_DIR = click.option(
 )  # fmt: skip
 @click.option(
     "--discovery-chap/--no-discovery-chap", "discovery_chap", default=None,
-    help="Require the CHAP user name and secret for discovery too (default: accept them, but do "
-    "not require them).",
+    help="Require a CHAP account for discovery too (default: accept one, but do not require it).",
 )  # fmt: skip
 @click.option("--no-chap", is_flag=True, help="Disable CHAP authentication.")
 @click.option(
@@ -149,8 +161,8 @@ _RUN_DIR = click.option(
 )  # fmt: skip
 @click.option(
     "--force", is_flag=True,
-    help="Allow a change that takes the disk from a host that is logged in, a block size that does "
-    "not suit the partitions, and a LUN that another volume has had.",
+    help="Allow a change that takes the disk or its CHAP account from a host that is logged in, a "
+    "block size that does not suit the partitions, and a LUN that another volume has had.",
 )  # fmt: skip
 @_RUN_DIR
 @pass_app
@@ -160,6 +172,7 @@ def export(
     *,
     acl: tuple[str, ...],
     chap: str | None,
+    add_chap: str | None,
     chap_secret_file: Path | None,
     mutual_chap: str | None,
     mutual_chap_secret_file: Path | None,
@@ -175,14 +188,25 @@ def export(
     For a path through every machine, use --all-gateways. For failover with one path, use
     --floating. To add one gateway to the target, use --gateway and --portal. To clear the list of
     allowed initiators, use `--acl any`.
+
+    To replace a CHAP secret, add an account with --add-chap, log the hosts in with it, and remove
+    the old one with --remove-chap.
     """
-    check_chap_choice(disable=settings["no_chap"], enable=bool(chap or mutual_chap))
-    incoming = account(chap, chap_secret_file, "--chap")
+    check_chap_choice(disable=settings["no_chap"], enable=bool(chap or add_chap or mutual_chap))
+    if chap is not None and add_chap is not None:
+        raise InvalidArgumentError(
+            "--chap cannot be combined with --add-chap",
+            hint="run the command once for each account",
+        )
+    user, option = (chap, "--chap") if add_chap is None else (add_chap, "--add-chap")
+    incoming = account(user, chap_secret_file, option)
+    settings["chap" if add_chap is None else "add_chap"] = (
+        (incoming.user, incoming.secret) if incoming else None
+    )
     outgoing = account(mutual_chap, mutual_chap_secret_file, "--mutual-chap")
     result = _exports(app, run_dir).create(
         volume,
         acl=None if not acl else () if set(acl) == {"any"} else acl,
-        chap=(incoming.user, incoming.secret) if incoming else None,
         mutual_chap=(outgoing.user, outgoing.secret) if outgoing else None,
         block_size=None if is_4kn is None else 4096 if is_4kn else 512,
         **settings,
@@ -217,6 +241,8 @@ def _show_export(result: Exported) -> None:
     click.echo(f"{result.volume} {verb}: {result.iqn}")
     if result.detected_block_size:
         click.echo(f"  block size: {result.detected_block_size} bytes, detected from the content")
+    if result.chap_users:
+        click.echo(f"  CHAP accounts: {', '.join(result.chap_users)}")
     if result.floating:
         click.echo(
             f"  LUN: {result.lun}\n  {iscsi_list.holders(result.floating, result.paths or ())}"
@@ -294,8 +320,8 @@ def list_exports(app: App, *, run_dir: Path | None) -> None:
 def sessions(app: App, *, run_dir: Path | None, volume: str | None = None) -> None:
     """List the initiators that are logged in.
 
-    With VOLUME, show its sessions on all gateways and its reservations. Without it, show all
-    sessions of the local gateway.
+    With VOLUME, show its sessions on all gateways, their CHAP accounts and its reservations.
+    Without it, show all sessions of the local gateway.
     """
     if volume is not None:
         connections = _exports(app).connections(volume)
@@ -305,10 +331,14 @@ def sessions(app: App, *, run_dir: Path | None, volume: str | None = None) -> No
 
     def show() -> None:
         table(
-            ("target", ">session", ">connection", "initiator", "address"),
-            [(s.iqn, s.session, s.connection, s.initiator, s.address) for s in found.sessions],
+            ("target", ">session", ">connection", "initiator", "address", "CHAP account"),
+            [
+                (s.iqn, s.session, s.connection, s.initiator, s.address, s.chap_user or "-")
+                for s in found.sessions
+            ],
             "no initiator is logged in",
         )
+        iscsi_list.show_outdated(s.initiator for s in found.sessions if s.chap_outdated)
         for iqn in found.not_served:
             click.echo(f"not served (no sessions): {iqn}")
         iscsi_list.show_refused(found.refused)

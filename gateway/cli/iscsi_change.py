@@ -36,7 +36,7 @@ def account(user: str | None, path: Path | None, option: str) -> Account | None:
     """A CHAP account from its two options, which go together."""
     if (user is None) != (path is None):
         raise InvalidArgumentError(
-            f"{option} and {option}-secret-file must be given together",
+            f"{option} and {option.replace('add-', '')}-secret-file must be given together",
             hint="put the secret (12 to 16 characters) in a file, not on the command line",
         )
     secret = read_secret(path, option)

@@ -19,8 +19,14 @@ lazy from gateway.api.exports import Exports
     "such as 0.0.0.0. GATEWAY can be omitted if the export has one gateway. Can be given more "
     "than once. With a floating address, give it only once and without GATEWAY.",
 )  # fmt: skip
+@click.option(
+    "--chap", metavar="USER",
+    help="CHAP account that the host logs in with. Required if the target has several.",
+)  # fmt: skip
 @pass_app
-def connect_script(app: App, volume: str, *, system: str, addresses: tuple[str, ...]) -> None:
+def connect_script(
+    app: App, volume: str, *, system: str, addresses: tuple[str, ...], chap: str | None
+) -> None:
     """Print a script that connects a host to an export.
 
     VOLUME is an exported volume or snapshot (VOLUME@NAME). Run the script on the initiator, as an
@@ -35,7 +41,7 @@ def connect_script(app: App, volume: str, *, system: str, addresses: tuple[str, 
     copygate iscsi connect-script vol1 --for windows > connect.ps1
     copygate iscsi connect-script vol1 --for linux > connect.sh
     """
-    result = Exports(app).connect_script(volume, system, addresses=addresses)
+    result = Exports(app).connect_script(volume, system, addresses=addresses, chap_user=chap)
 
     def show() -> None:
         click.echo(result.script, nl=False)

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Prints `copygate iscsi list` and `copygate iscsi sessions`."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 import click
 
@@ -18,7 +18,8 @@ lazy from gateway.api.export_state import (
 
 def _who(export: Export) -> str:
     """Which initiators may log in to a target."""
-    chap = f"with the CHAP secret of {export.chap_user}" if export.chap_user else None
+    users = " or ".join(export.chap_users)
+    chap = f"with the CHAP secret of {users}" if users else None
     names = f"{len(export.acl)} by name" if export.acl else None
     return ", ".join(filter(None, [names, chap])) or "any"
 
@@ -99,10 +100,11 @@ def show(found: ExportList) -> None:
 def show_connections(found: ExportConnections) -> None:
     """The sessions, reservations and refused logins of one volume."""
     table(
-        ("gateway", "initiator", "address"),
-        [(s.gateway, s.initiator, s.address) for s in found.sessions],
+        ("gateway", "initiator", "address", "CHAP account"),
+        [(s.gateway, s.initiator, s.address, s.chap_user or "-") for s in found.sessions],
         "no known sessions" if found.unknown else "no initiator is logged in",
     )
+    show_outdated(s.initiator for s in found.sessions if s.chap_outdated)
     if found.unknown:
         click.echo(f"gateways whose sessions are not known: {', '.join(found.unknown)}")
     for host in found.hosts:
@@ -117,6 +119,13 @@ def show_connections(found: ExportConnections) -> None:
         rows = [(r.initiator, r.key, "yes" if r.holder else "no") for r in found.registrations]
         table(("registered initiator", "key", "holder"), rows, "")
     show_refused(found.refused)
+
+
+def show_outdated(initiators: Iterable[str]) -> None:
+    for initiator in sorted(set(initiators)):
+        click.echo(
+            f"may be refused at its next login, as its CHAP account has changed: {initiator}"
+        )
 
 
 def show_refused(refused: Sequence[RefusedLogin]) -> None:

@@ -490,6 +490,7 @@ class MdsClient:
             expected_revision=expected_revision,
             choose_lun_of=choose_lun_of,
             refuse_reuse=refuse_reuse,
+            knows_accounts=True,
         )
         return await self.call(request)
 

@@ -34,6 +34,7 @@ class Installed:
             host=socket.gethostname(),
             replaced_by=_version(self._current) if is_replaced else None,
             knows_grants=True,
+            knows_accounts=True,
         )
 
     def installed_s(self) -> float:

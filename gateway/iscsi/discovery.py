@@ -9,7 +9,7 @@ import ipaddress
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from gateway.iscsi import rules
+from gateway.iscsi import accounts, rules
 from gateway.proto.iscsi_pb2 import ExportRecord, GatewayPortals
 
 FILE = "targets"
@@ -32,7 +32,7 @@ def text(exports: Iterable[ExportRecord], gateway: str) -> str:
                 for entry in entries
             ]
             if record.discovery_chap:
-                lines.append(f"chap {record.chap_user}")
+                lines += [f"chap {user}" for user in accounts.of(record)]
             lines += [*(f"allow {name}" for name in record.acl), *portals]
     return "".join(f"{line}\n" for line in lines)
 

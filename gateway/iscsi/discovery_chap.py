@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""Authenticates a discovery session (RFC 7143, 12.1.3) with the account of any target of a portal.
+"""Authenticates a discovery session (RFC 7143, 12.1.3) with an account of any target of a portal.
 
-No tgtd can do this: each knows only its own target's account, and the initiator names its account
+No tgtd can do this: each knows only its own target's accounts, and the initiator names its account
 only after the challenge. A tgtd continues the login at the operational stage.
 """
 
@@ -31,7 +31,7 @@ async def authenticate(login: LoginSocket, first: Request, targets: Sequence[Wan
     # An initiator that also offers None may have the secret of another vendor's target.
     if not all(required) and (not offers_chap or (offers_none and not any(required))):
         return None
-    if not any(one.chap for one in targets):
+    if not any(one.accounts for one in targets):
         reason = "it requires authentication for discovery, but the export has no CHAP secret"
         raise _refuse(login, first, reason)
     if not offers_chap:
@@ -71,9 +71,9 @@ def _verify(
     matches = [
         one
         for one in targets
-        if one.chap is not None
-        and one.chap.user == user
-        and hmac.compare_digest(_response(number, one.chap, challenge), response)
+        for account in one.accounts
+        if account.user == user
+        and hmac.compare_digest(_response(number, account, challenge), response)
     ]
     if not matches:
         raise ValueError("no account matches")

@@ -8,7 +8,7 @@ from gateway.base.session import Session
 from gateway.client._requests import get_former_export
 from gateway.errors import BusyError, ExistsError, NotFoundError
 from gateway.images.block_size import detect_unrecorded
-from gateway.iscsi import floating, records, rules
+from gateway.iscsi import accounts, floating, records, rules
 from gateway.iscsi.all_gateways import Choice
 from gateway.iscsi.records import Change, Surroundings
 from gateway.proto import export_pb2 as ex
@@ -33,6 +33,7 @@ class Recorded:
     detected_block_size: int | None = None
     choice: Choice | None = None
     floating: str = ""
+    chap_users: tuple[str, ...] = ()
     before: ExportRecord = field(default_factory=ExportRecord, repr=False)
     """The record before the change, with its secrets. Without LUNs if there was none."""
 
@@ -145,6 +146,7 @@ def put_change(
                 gateway=gateway,
                 choice=choice,
                 floating=new.floating,
+                chap_users=tuple(accounts.of(new)),
             )
         before = full.record if full is not None else ExportRecord()
         check(before, new)
@@ -170,6 +172,7 @@ def put_change(
                 detected_block_size=detected,
                 choice=choice,
                 floating=new.floating,
+                chap_users=tuple(accounts.of(new)),
                 before=before,
             )
         except BusyError:

@@ -55,7 +55,14 @@ class Logins:
             logins = TargetLogins(departed=sorted(target.hosts.recent() - connected.keys()))
             for found in {c.session: c for c in connections}.values():
                 age_s = int(now_s - connected[found.initiator])
-                logins.sessions.add(initiator=found.initiator, address=found.address, age_s=age_s)
+                logins.sessions.add(
+                    initiator=found.initiator,
+                    address=found.address,
+                    age_s=age_s,
+                    chap_user=found.chap_user,
+                    mutual=found.mutual or None,
+                    chap_outdated=found.chap_outdated or None,
+                )
             self._answers[target] = (now_s, logins)
         finally:
             del self._queries[target]

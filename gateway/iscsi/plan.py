@@ -8,6 +8,7 @@ tgtd is being set up is refused a connection, which it tries again, and does not
 without its logical units, which it would take for a loss.
 """
 
+import itertools
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
@@ -21,7 +22,7 @@ PARAMETERS: Mapping[str, str] = {
 }
 
 BSTYPE = "copygate"
-# Keeps CHAP on while an account is exchanged. Its secret is random and known to nobody.
+# The name of accounts that only fill a slot; see `_accounts`. Their secret is known to nobody.
 GUARD = "copygate-guard"
 
 
@@ -55,7 +56,8 @@ class Wanted:
     iqn: str
     luns: frozenset[Lun] = frozenset()
     acl: frozenset[str] = frozenset()
-    chap: Account | None = None
+    accounts: frozenset[Account] = frozenset()
+    """With which initiators log in."""
     mutual: Account | None = None
     portals: frozenset[str] = frozenset()
     discovery_chap: bool = False
@@ -78,11 +80,21 @@ class Present:
     iqn: str | None = None
     luns: frozenset[Lun] = frozenset()
     accounts: frozenset[Account] = frozenset()
-    incoming: frozenset[str] = frozenset()
+    slots: tuple[str | None, ...] = ()
+    """tgtd's array of the users that may log in. A new one takes the first free slot."""
     outgoing: str | None = None
     names: frozenset[str] = frozenset()
     anyone: bool = False
     portals: frozenset[str] = frozenset()
+
+    @property
+    def incoming(self) -> frozenset[str]:
+        return frozenset(filter(None, self.slots))
+
+    @property
+    def hidden(self) -> frozenset[str]:
+        """Those that tgtd does not find: with N users, it searches only the first N slots."""
+        return frozenset(filter(None, self.slots[len(self.incoming) :]))
 
 
 @dataclass(frozen=True)
@@ -232,29 +244,48 @@ def _narrow(wanted: Wanted, present: Present) -> list[Action]:
 
 
 def _accounts(wanted: Wanted, present: Present, guard_secret: str) -> list[Action]:
-    roles = {account: account.user in present.incoming for account in present.accounts}
-    keep = set()
-    for account, incoming in ((wanted.chap, True), (wanted.mutual, False)):
-        if account is not None and roles.get(account) is incoming:
-            keep.add(account)
-    gone = sorted(account.user for account in present.accounts - keep)
+    """Deleting an account can hide another, and without any account tgtd asks for none. A guard
+    prevents both, and stays for as long as it is needed."""
     actions: list[Action] = []
-    chap_is_new = wanted.chap is not None and wanted.chap not in keep
-    # Without any account tgtd asks for none: CHAP would be off for a moment.
-    guarded = chap_is_new and any(user in present.incoming for user in gone)
-    if guarded and GUARD not in gone:
-        actions.append(NewAccount(Account(GUARD, guard_secret)))
-    actions += [DeleteAccount(user) for user in gone if user != GUARD]
-    if chap_is_new and wanted.chap is not None:
-        actions.append(NewAccount(wanted.chap))
-    if guarded or GUARD in gone:
-        actions.append(DeleteAccount(GUARD))
-    if wanted.mutual is not None and wanted.mutual not in keep:
-        actions.append(NewAccount(wanted.mutual, outgoing=True))
-    if chap_is_new and present.iqn is not None and not present.incoming:
+    now, users = present, {account.user for account in wanted.accounts}
+
+    def do(action: Action) -> None:
+        nonlocal now
+        actions.append(action)
+        now = applied(now, action)
+
+    def is_needed(user: str) -> bool:
+        after = applied(now, DeleteAccount(user))
+        return bool(users and user in now.incoming and (not after.incoming or after.hidden & users))
+
+    def delete(user: str) -> None:
+        if is_needed(user):
+            names = (f"{GUARD} {number}" for number in itertools.count())
+            do(NewAccount(Account(next(n for n in names if n not in now.incoming), guard_secret)))
+        do(DeleteAccount(user))
+
+    for account in sorted(present.accounts, key=lambda one: one.user):
+        is_incoming = account.user in present.incoming
+        is_kept = account in wanted.accounts if is_incoming else account == wanted.mutual
+        if not (is_kept or _is_guard(account.user)):
+            delete(account.user)
+    for account in sorted(wanted.accounts - now.accounts, key=lambda one: one.user):
+        if guard := next((user for user in now.slots if user not in users), None):
+            delete(guard)  # the account takes its slot, so that guards do not accumulate
+        do(NewAccount(account))
+    for guard in sorted(filter(_is_guard, now.incoming)):
+        if not is_needed(guard):
+            do(DeleteAccount(guard))
+    if wanted.mutual is not None and wanted.mutual not in now.accounts:
+        do(NewAccount(wanted.mutual, outgoing=True))
+    if users and present.iqn is not None and not present.incoming:
         # They came in without being asked who they are.
         actions.append(EndSessions(None))
     return actions
+
+
+def _is_guard(user: str) -> bool:
+    return user.startswith(f"{GUARD} ")  # no other name has a space
 
 
 def applied(  # noqa: PLR0911, PLR0912 - a case an action
@@ -280,13 +311,15 @@ def applied(  # noqa: PLR0911, PLR0912 - a case an action
             if outgoing:
                 _must(present.outgoing is None, action)
                 return replace(present, accounts=accounts, outgoing=account.user)
-            return replace(present, accounts=accounts, incoming=present.incoming | {account.user})
+            free = (*present.slots, None).index(None)
+            slots = (*present.slots[:free], account.user, *present.slots[free + 1 :])
+            return replace(present, accounts=accounts, slots=slots)
         case DeleteAccount(user):
             kept = frozenset(a for a in present.accounts if a.user != user)
             _must(kept != present.accounts, action)
             outgoing_user = None if present.outgoing == user else present.outgoing
-            incoming = present.incoming - {user}
-            return replace(present, accounts=kept, incoming=incoming, outgoing=outgoing_user)
+            slots = tuple(None if one == user else one for one in present.slots)
+            return replace(present, accounts=kept, slots=slots, outgoing=outgoing_user)
         case Allow(name):
             _must(not present.anyone if name is None else name not in present.names, action)
             if name is None:

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 
 from gateway.errors import ConfigError, ExistsError, InvalidArgumentError, NotFoundError
-from gateway.iscsi import floating, rules
+from gateway.iscsi import accounts, floating, rules
 from gateway.iscsi.plan import GUARD, Account, Lun, Wanted
 from gateway.proto.iscsi_pb2 import ExportLun, ExportRecord, GatewayPortals
 
@@ -36,6 +36,9 @@ class Change:
     portals: tuple[str, ...] | None = None
     acl: tuple[str, ...] | None = None
     chap: Account | None = None
+    """It becomes the only account."""
+    add_chap: Account | None = None
+    remove_chap: tuple[str, ...] = ()
     no_chap: bool = False
     mutual: Account | None = None
     anyone: bool | None = None
@@ -92,7 +95,8 @@ def choose(records: Iterable[ExportRecord], change: Change) -> ExportRecord:
 
 def check_rejoin(former: ExportRecord, present: ExportRecord) -> None:
     """Refuses to return a volume unasked to a target that now admits other hosts than it did."""
-    if any(getattr(former, n) != getattr(present, n) for n in ("acl", "chap_user", "anyone")):
+    before, now = ((one.acl, accounts.of(one).keys(), one.anyone) for one in (former, present))
+    if before != now:
         raise ExistsError(
             "the volume's earlier target now has other access settings",
             context={"target": present.iqn, "volumes": ", ".join(u.volume for u in present.luns)},
@@ -272,11 +276,10 @@ def _set_access(record: ExportRecord, change: Change) -> None:
             raise InvalidArgumentError(f"an ACL has at most {ACL_MAX} initiators")
         record.acl[:] = names
     if change.no_chap:
-        for name in ("chap_user", "chap_secret", "mutual_user", "mutual_secret"):
-            record.ClearField(name)
-    if change.chap is not None:
-        record.chap_user = rules.check_user(change.chap.user, "--chap")
-        record.chap_secret = rules.check_secret(change.chap.secret.encode(), "--chap")
+        record.ClearField("mutual_user")
+        record.ClearField("mutual_secret")
+    secrets = _changed_accounts(record, change)
+    accounts.store(record, secrets)
     if change.mutual is not None:
         if not record.chap_user:
             raise InvalidArgumentError(
@@ -285,23 +288,42 @@ def _set_access(record: ExportRecord, change: Change) -> None:
             )
         record.mutual_user = rules.check_user(change.mutual.user, "--mutual-chap")
         record.mutual_secret = rules.check_secret(change.mutual.secret.encode(), "--mutual-chap")
-    if GUARD in (record.chap_user, record.mutual_user):
+    if GUARD in (*secrets, record.mutual_user):
         raise InvalidArgumentError(
             f"the CHAP user name {GUARD} is reserved", hint="choose another name"
         )
     if record.mutual_user:
-        if record.mutual_secret == record.chap_secret:
+        if record.mutual_secret in secrets.values():
             raise InvalidArgumentError(
                 "the CHAP and mutual CHAP secrets are the same",
                 hint="use two different secrets to prevent reflection attacks",
             )
-        if record.mutual_user == record.chap_user:
+        if record.mutual_user in secrets:
             raise InvalidArgumentError(
                 "the CHAP and mutual CHAP user names are the same",
                 hint="use two different names; tgtd stores one secret per name",
             )
     if change.anyone is not None:
         record.anyone = change.anyone
+
+
+def _changed_accounts(record: ExportRecord, change: Change) -> dict[str, bytes]:
+    secrets = {} if change.no_chap or change.chap else accounts.of(record)
+    for account, option in ((change.chap, "--chap"), (change.add_chap, "--add-chap")):
+        if account is not None:
+            if account.user in change.remove_chap:
+                raise InvalidArgumentError(f"{option} and --remove-chap name the same account")
+            secret = rules.check_secret(account.secret.encode(), option)
+            secrets[rules.check_user(account.user, option)] = secret
+    secrets = {user: secret for user, secret in secrets.items() if user not in change.remove_chap}
+    if change.remove_chap and not secrets:
+        raise InvalidArgumentError(
+            "--remove-chap would leave the target without a CHAP account",
+            hint="add another one first with --add-chap, or disable CHAP with --no-chap",
+        )
+    if len(secrets) > accounts.ACCOUNTS_MAX:
+        raise InvalidArgumentError(f"a target has at most {accounts.ACCOUNTS_MAX} CHAP accounts")
+    return secrets
 
 
 def _set_discovery(record: ExportRecord, change: Change) -> None:
@@ -396,8 +418,8 @@ def wanted(record: ExportRecord, access: Access) -> Wanted | None:
         iqn=record.iqn,
         luns=luns,
         acl=frozenset(rules.check_initiator_name(name) for name in record.acl),
-        chap=_account(record.chap_user, record.chap_secret),
-        mutual=_account(record.mutual_user, record.mutual_secret),
+        accounts=frozenset(_account(*one) for one in accounts.of(record).items()),
+        mutual=_account(record.mutual_user, record.mutual_secret) if record.mutual_user else None,
         portals=frozenset(rules.check_portal(portal) for portal in mine.portals),
         discovery_chap=record.discovery_chap,
         floating=floating.ip_of(record),
@@ -405,9 +427,7 @@ def wanted(record: ExportRecord, access: Access) -> Wanted | None:
     )
 
 
-def _account(user: str, secret: bytes) -> Account | None:
-    if not user:
-        return None
+def _account(user: str, secret: bytes) -> Account:
     rules.check_user(user, "CHAP")
     return Account(user, rules.check_secret(secret, "CHAP").decode())
 

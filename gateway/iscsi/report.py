@@ -43,6 +43,10 @@ class Connection:
     connection: int
     initiator: str = ""
     address: str = ""
+    # tgtd does not show these; see session_accounts.py.
+    chap_user: str | None = None
+    mutual: bool = False
+    chap_outdated: bool = False
 
 
 def _lines(text: str) -> Iterator[tuple[int, str]]:

@@ -148,7 +148,9 @@ def with_ipv4(portals: Iterable[str]) -> list[str]:
 def check_chap_choice(*, disable: bool, enable: bool) -> None:
     """Raises InvalidArgumentError if CHAP is both disabled and given an account."""
     if disable and enable:
-        raise InvalidArgumentError("--no-chap cannot be combined with --chap or --mutual-chap")
+        raise InvalidArgumentError(
+            "--no-chap cannot be combined with --chap, --add-chap, --remove-chap or --mutual-chap"
+        )
 
 
 def check_user(name: str, option: str) -> str:

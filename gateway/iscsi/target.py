@@ -36,6 +36,7 @@ from gateway.iscsi.plan import Action, Present, Wanted
 from gateway.iscsi.portals import Portals
 from gateway.iscsi.presence import Presence
 from gateway.iscsi.report import Connection
+from gateway.iscsi.session_accounts import SessionAccounts
 from gateway.iscsi.tgtd import Tgtd, socket_path
 
 log = logging.getLogger("gateway.iscsi")
@@ -101,6 +102,7 @@ class Target:
         self.refused: deque[dict[str, str]] = deque(maxlen=REFUSED_KEPT)
         """The last logins that were refused: when, by whom, why."""
         self.hosts = Presence()
+        self._accounts = SessionAccounts()
         self._unreachable: Mapping[str, str] = {}
         self.withheld: Container[str] = ()
         """With a floating address: the volumes that hosts wait for in vain."""
@@ -158,7 +160,7 @@ class Target:
     @property
     def checks_user(self) -> bool:
         """Whether a loopback portal admits only the cluster's users. tgtd may not have CHAP yet."""
-        return not self._wanted.any_user and not (self._wanted.chap and self._present.incoming)
+        return not self._wanted.any_user and not (self._wanted.accounts and self._present.incoming)
 
     @property
     def open_portals(self) -> int:
@@ -299,7 +301,7 @@ class Target:
             raise
         self._silent_s = None
         self.hosts.observe({connection.initiator for connection in found})
-        return found
+        return self._accounts.add_to(found, asked_s, self._present)
 
     async def settled(self, timeout_s: float) -> None:
         """Waits until it serves as wanted, or was tried once; `reason` says what is wrong."""
@@ -316,6 +318,7 @@ class Target:
         self._has_listened = self._is_enforced = False
         self._silent_s = None
         self._luns.clear()
+        self._accounts = SessionAccounts()
         self._check_any_portal()
         socket_path(self.folder).unlink(missing_ok=True)
         handover.socket_path(self.folder).unlink(missing_ok=True)
@@ -392,7 +395,9 @@ class Target:
         if line.startswith(self._mark) and luns.update(self._luns, text):
             self._changed.set()
             self._on_change()
-        elif line.startswith(self._mark) and self.hosts.read(text):
+        elif line.startswith(self._mark) and (
+            self.hosts.read(text) or self._accounts.read(text, self._present)
+        ):
             noise = True
         elif not noise:
             self._said = [*self._said[-7:], text]

@@ -20,7 +20,9 @@ router = APIRouter(tags=["iSCSI"])
 
 
 class ExportSettings(Body):
-    """Omitted settings keep their values. `only_new` refuses to change an existing target."""
+    """Omitted settings keep their values. `only_new` refuses to change an existing target.
+    `chap_user` becomes the only account, and `add_chap_user` joins the others. `chap_secret` is
+    the secret of either."""
 
     only_new: bool = False
     as_before: bool = False
@@ -31,6 +33,8 @@ class ExportSettings(Body):
     acl: list[str] | None = None
     chap_user: str | None = None
     chap_secret: str | None = None
+    add_chap_user: str | None = None
+    remove_chap: list[str] | None = None
     mutual_user: str | None = None
     mutual_secret: str | None = None
     no_chap: bool = False
@@ -82,10 +86,17 @@ def export_volume(
     `if_revision`, only if the target exists and has that revision."""
     user.check_id(name, if_id)
     options = body.model_dump()
-    for option, kind in (("chap", "chap"), ("mutual_chap", "mutual")):
-        pair = options.pop(f"{kind}_user"), options.pop(f"{kind}_secret")
+    if body.chap_user is not None and body.add_chap_user is not None:
+        raise InvalidArgumentError("chap_user cannot be combined with add_chap_user")
+    incoming, unused = ("chap", "add_chap") if body.add_chap_user is None else ("add_chap", "chap")
+    del options[f"{unused}_user"]
+    for option, key, secret in (
+        (incoming, f"{incoming}_user", "chap_secret"),
+        ("mutual_chap", "mutual_user", "mutual_secret"),
+    ):
+        pair = options.pop(key), options.pop(secret)
         if pair.count(None) == 1:
-            raise InvalidArgumentError(f"{kind}_user and {kind}_secret must be given together")
+            raise InvalidArgumentError(f"{key} and {secret} must be given together")
         options[option] = None if None in pair else pair
     # The web server's machine says nothing about the gateway that the caller means.
     return user.cluster.exports.create(name, add_local=False, if_revision=if_revision, **options)
@@ -131,6 +142,7 @@ def get_connect_script(
     name: str,
     system: Literal["windows", "linux"],
     address: Annotated[tuple[str, ...], Query()] = (),
+    chap_user: str | None = None,
 ) -> ConnectScript:
     """As `copygate iscsi connect-script`."""
-    return user.cluster.exports.connect_script(name, system, addresses=address)
+    return user.cluster.exports.connect_script(name, system, addresses=address, chap_user=chap_user)

@@ -64,8 +64,10 @@ def connect_volume(
     request: Request,
     user: User,
     name: str,
+    *,
     via: Literal["windows", "linux", "nbd"] = "windows",
     address: str = "",
+    account: str = "",
 ) -> Response:
     volume = user.cluster.volumes.get(name)
     volume = replace(volume, condition=user.cluster.volumes.conditions(name).get(volume.path))
@@ -79,8 +81,11 @@ def connect_volume(
     script: ConnectScript | None = None
     problem = None
     if exported:
+        if account not in (users := exported.export.chap_users):
+            account = users[-1] if users else ""
         try:
-            script = api_exports.get_connect_script(user, path, via, tuple(address.split()))
+            addresses = tuple(address.split())
+            script = api_exports.get_connect_script(user, path, via, addresses, account)
         except (InvalidArgumentError, NotFoundError) as error:
             problem = error
     return render(
@@ -89,6 +94,7 @@ def connect_volume(
         volume=volume,
         via=via,
         address=address,
+        account=account,
         exported=exported,
         script=script,
         problem=problem,

@@ -146,7 +146,7 @@ async def test_initiators_are_not_pinged(start: Callable[[Wanted], Target], tmp_
 async def test_secrets_stand_in_no_command_line(
     start: Callable[[Wanted], Target], tmp_path: Path
 ) -> None:
-    target = start(wanted(tmp_path, chap=CHAP, mutual=MUTUAL))
+    target = start(wanted(tmp_path, accounts=frozenset({CHAP}), mutual=MUTUAL))
     await target.settled(LIMIT_S)
     assert target.serves, target.reason
     words = all_words()
@@ -156,14 +156,16 @@ async def test_secrets_stand_in_no_command_line(
 
 
 async def test_chap_and_acl(start: Callable[[Wanted], Target], tmp_path: Path) -> None:
-    first = wanted(tmp_path, chap=CHAP)
+    first = wanted(tmp_path, accounts=frozenset({CHAP}))
     target = start(first)
     await target.settled(LIMIT_S)
     assert await can(target, CHAP)
     assert not await can(target)
     assert not await can(target, NEW_CHAP)
     names = frozenset({"iqn.2026-11.test:b"})
-    target.change(Wanted(IQN, first.luns, acl=names, chap=NEW_CHAP, portals=first.portals))
+    target.change(
+        Wanted(IQN, first.luns, acl=names, accounts=frozenset({NEW_CHAP}), portals=first.portals)
+    )
     await target.settled(LIMIT_S)
     assert target.serves, target.reason
     assert await can(target, NEW_CHAP, who="b")
@@ -171,7 +173,7 @@ async def test_chap_and_acl(start: Callable[[Wanted], Target], tmp_path: Path) -
     assert not await can(target, CHAP, who="b")
     (report,) = await Tgtd(socket_path(target.folder)).targets()
     assert report.accounts == [NEW_CHAP.user]
-    assert GUARD not in report.accounts
+    assert GUARD not in " ".join(report.accounts)
     assert report.allowed == ["iqn.2026-11.test:b"]
 
 
@@ -210,7 +212,9 @@ async def test_target_reports_no_old_failure_after_its_portal_was_corrected(star
 async def test_after_a_kill_it_is_started_and_set_up_again(
     start: Callable[[Wanted], Target], tmp_path: Path
 ) -> None:
-    target = start(wanted(tmp_path, chap=CHAP, acl=frozenset({"iqn.2026-11.test:a"})))
+    target = start(
+        wanted(tmp_path, accounts=frozenset({CHAP}), acl=frozenset({"iqn.2026-11.test:a"}))
+    )
     await target.settled(LIMIT_S)
     first = target.pid
     assert first is not None
@@ -330,7 +334,7 @@ def test_an_orphan_is_ended(short: Path) -> None:
 
 
 async def test_refusals_are_in_words(start: Callable[[Wanted], Target], tmp_path: Path) -> None:
-    target = start(wanted(tmp_path, chap=CHAP))
+    target = start(wanted(tmp_path, accounts=frozenset({CHAP})))
     await target.settled(LIMIT_S)
     tgtd = Tgtd(socket_path(target.folder))
     with pytest.raises(ExistsError, match=r"cannot create target .*already exists"):

@@ -22,7 +22,7 @@ from gateway.iscsi.plan import (
 
 IQN = "iqn.2026-11.io.copygate:v"
 NAMES = ["iqn.a:1", "iqn.b:2", "iqn.c:3"]
-ACCOUNTS = [Account(user, secret) for user in ("u", "v") for secret in ("s" * 12, "t" * 12)]
+ACCOUNTS = [Account(user, secret) for user in "uvwxy" for secret in ("s" * 12, "t" * 12)]
 GUARD_SECRET = "g" * 16
 
 luns = st.dictionaries(
@@ -32,16 +32,13 @@ luns = st.dictionaries(
 
 @st.composite
 def targets(draw: st.DrawFn) -> Wanted:
-    chap = draw(st.sampled_from([None, *ACCOUNTS]))
-    mutual = None
-    if chap is not None:
-        others = [account for account in ACCOUNTS if account.user != chap.user]
-        mutual = draw(st.sampled_from([None, *others]))
+    chosen = draw(st.lists(st.sampled_from(ACCOUNTS), unique_by=lambda account: account.user))
+    mutual = chosen.pop() if len(chosen) > 1 and draw(st.booleans()) else None
     return Wanted(
         iqn=IQN,
         luns=draw(luns),
         acl=draw(st.frozensets(st.sampled_from(NAMES))),
-        chap=chap,
+        accounts=frozenset(chosen),
         mutual=mutual,
         portals=draw(st.frozensets(st.sampled_from(["127.0.0.1:1", "127.0.0.1:2", "[::1]:1"]))),
     )
@@ -59,18 +56,18 @@ def run(wanted: Wanted, present: Present) -> list[Present]:
 def presents(draw: st.DrawFn) -> Present:
     """A tgtd that has been set up, maybe interrupted somewhere on the way to something else."""
     states = run(draw(targets()), Present())
-    states = run(draw(targets()), states[-1])
+    for wanted in draw(st.lists(targets(), min_size=1, max_size=3)):
+        states = run(wanted, states[-1])
     return draw(st.sampled_from(states))
 
 
 def reached(wanted: Wanted, present: Present) -> bool:
-    incoming = frozenset({wanted.chap.user}) if wanted.chap else frozenset()
-    accounts = frozenset(a for a in (wanted.chap, wanted.mutual) if a is not None)
-    return present == Present(
+    """Guards may remain beside other accounts."""
+    guards = {a for a in present.accounts if a.user.startswith(GUARD) and wanted.accounts}
+    return keys(present) == wanted.accounts and replace(present, slots=()) == Present(
         iqn=wanted.iqn,
         luns=wanted.luns,
-        accounts=accounts,
-        incoming=incoming,
+        accounts=(wanted.accounts | guards | {wanted.mutual}) - {None},
         outgoing=wanted.mutual.user if wanted.mutual else None,
         names=wanted.acl,
         anyone=not wanted.acl,
@@ -108,8 +105,26 @@ def doors(present: Present) -> set[tuple[str, Account | None]]:
     names = [*NAMES, "iqn.stranger:9"] if present.anyone else sorted(present.names)
     if not present.incoming:
         return set(itertools.product(names, [None, *ACCOUNTS]))
-    keys = [a for a in present.accounts if a.user in present.incoming and a.user != GUARD]
-    return set(itertools.product(names, keys))
+    return set(itertools.product(names, keys(present)))
+
+
+def keys(present):
+    found = present.incoming - present.hidden
+    return {a for a in present.accounts if a.user in found and not a.user.startswith(GUARD)}
+
+
+@given(targets(), presents())
+def test_account_that_stays_works_at_every_step(wanted, present):
+    for state in run(wanted, present):
+        assert keys(state) >= keys(present) & wanted.accounts
+
+
+@given(st.lists(targets(), max_size=12))
+def test_guards_do_not_accumulate(changes):
+    present = Present()
+    for wanted in changes:
+        present = run(wanted, present)[-1]
+        assert len(present.incoming) <= max(len(one.accounts) for one in changes)
 
 
 @given(targets(), presents())
@@ -141,9 +156,9 @@ def test_who_loses_the_right_to_log_in_is_thrown_out(wanted: Wanted, present: Pr
 
 @given(targets())
 def test_chap_switched_on_throws_out_who_came_without(wanted: Wanted) -> None:
-    open_one = run(replace(wanted, chap=None, mutual=None), Present())[-1]
+    open_one = run(replace(wanted, accounts=frozenset(), mutual=None), Present())[-1]
     ends = [a for a in steps(wanted, open_one, GUARD_SECRET) if isinstance(a, plan.EndSessions)]
-    assert bool(ends) == (wanted.chap is not None)
+    assert bool(ends) == bool(wanted.accounts)
 
 
 @given(targets(), presents())
@@ -158,5 +173,5 @@ def test_access_is_withdrawn_before_a_lun_is_deleted_or_added(wanted, present):
 
 
 def test_secrets_are_not_shown() -> None:
-    assert "s" * 12 not in repr(Wanted(IQN, chap=Account("u", "s" * 12)))
+    assert "s" * 12 not in repr(Wanted(IQN, accounts=frozenset({Account("u", "s" * 12)})))
     assert NewLun(Lun(1, "a")).lun.bstype == "copygate"

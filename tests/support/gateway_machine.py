@@ -42,9 +42,9 @@ class GatewayMachine:
         self.daemon.stop()
         self.space.close()
 
-    def log_in(self, secret, **options):
+    def log_in(self, secret, user="initiator", **options):
         session = self.space.run(
-            lambda: Session(self.portal, TARGET, chap=("initiator", secret), **options)
+            lambda: Session(self.portal, TARGET, chap=(user, secret), **options)
         )
         session.clear_attentions()
         return session

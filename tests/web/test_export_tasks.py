@@ -96,6 +96,30 @@ def test_second_host_is_shown_and_the_disk_can_be_shared(page, cluster, start_ga
         expect(page.locator("#target")).to_contain_text(hosts)
 
 
+def test_secret_is_replaced_while_a_host_is_connected(page, cluster, start_gateway):
+    gate = start_gateway(1)
+    old = _export(page)
+    with dialog(page, "add-account") as box:
+        box.get_by_label("CHAP user").fill("a&b")
+        review(page, "dialog-add-account")
+    new = page.locator("#secret pre").inner_text()
+    expect(page.locator("#script pre")).to_contain_text("$chapUser = 'a&b'")
+    follow(page, "initiator")
+    expect(page.locator("#script pre")).to_contain_text("$chapUser = 'initiator'")
+    with gate.log_in(old):
+        expect(page.locator("#sessions")).to_contain_text("as initiator")
+        page.locator("[data-open=remove-account]").click()
+        box = page.get_by_role("dialog")
+        box.get_by_role("button", name="Remove account").click()
+        expect(box.get_by_role("alert")).to_contain_text(INITIATOR)
+    page.reload()
+    with dialog(page, "remove-account") as box:
+        expect(box.locator(".command")).to_contain_text("--remove-chap initiator")
+    with pytest.raises(IscsiError):
+        gate.log_in(old)
+    gate.log_in(new, "a&b").logout()
+
+
 def test_form_exports_on_all_gateways_unless_one_is_chosen(page, cluster, start_gateway):
     gates = [start_gateway(number) for number in (1, 2, 3)]
     follow(page, "Connect")

@@ -42,6 +42,8 @@ def describe(rule: Rule, request: Any) -> dict[str, object]:
         arguments["volumes"] = _plain([lun.volume for lun in request.record.luns])
         arguments["acl"] = _plain(request.record.acl)
         arguments["chap_user"] = _plain(request.record.chap_user)
+        if more := request.record.more_accounts:
+            arguments["more_chap_users"] = _plain([one.user for one in more])
         arguments["gateways"] = _plain([entry.gateway for entry in request.record.gateways])
     paths = (*rule.reads, *rule.writes)
     return {"volume": paths[0] if paths else "", "arguments": arguments}

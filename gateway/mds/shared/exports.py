@@ -70,6 +70,8 @@ def listing(txn: Transaction, caller: Caller) -> ex.ListExportsResponse:
             entry = _entry(stored)
             entry.record.ClearField("chap_secret")
             entry.record.ClearField("mutual_secret")
+            for account in entry.record.more_accounts:
+                account.ClearField("secret")
             response.exports.append(entry)
     if len(sound) < txn.count(Space.EXPORTS):
         indexed = {key[8:] for key, _ in txn.scan(Space.EXPORTED_FILES, skip_damaged=True)}
@@ -84,6 +86,15 @@ def _keep_export_of(response: ex.ListExportsResponse, path: str) -> None:
         entry = response.exports[index]
         if not entry.damaged and all(lun.volume != path for lun in entry.record.luns):
             del response.exports[index]
+
+
+def _mark_ignored_accounts(report: ex.GatewayReport, exports: Iterable[ex.ExportEntry]) -> None:
+    """A gateway of 0.7.0 would refuse some hosts at the next failover, and does not know it."""
+    several = {entry.record.iqn for entry in exports if entry.record.more_accounts}
+    for target in report.targets:
+        if target.iqn in several:
+            target.serving = False
+            target.reason = "it admits only the first CHAP account; upgrade the gateway"
 
 
 def drop_orphans(txn: Transaction) -> None:
@@ -244,6 +255,11 @@ def put(txn: Transaction, caller: Caller, request: ex.PutExportRequest) -> ex.Pu
     record = iscsi_pb2.ExportRecord()
     record.CopyFrom(request.record)
     _check(record, record.SerializeToString())
+    if record.more_accounts and not request.knows_accounts:
+        # It would take the first account for the only one, and leave the others valid.
+        raise RefusalError(
+            ns.kParaError, f"{record.iqn} has several CHAP accounts; upgrade this program first"
+        )
     stored = _find(txn, caller, record.iqn)
     if (stored.revision if stored is not None else 0) != request.expected_revision:
         raise _conflict(record.iqn, stored)
@@ -337,6 +353,8 @@ class Exports:
         while True:
             changed = self._changed
             response: ex.ListExportsResponse = await self._run(partial(listing, caller=caller))
+            if request.HasField("report") and not request.report.installation.knows_accounts:
+                _mark_ignored_accounts(request.report, response.exports)
             known = request.HasField("known_revision")
             if not known or response.revision != request.known_revision:
                 if request.logins_of:

@@ -57,8 +57,8 @@ def _forbidden(old, target):
     """Each attempt has one wrong part."""
     attempts = [(name, target.chap, None) for name in INITIATORS if not target.admits(name)]
     if target.chap:
-        wrong = (None, old.chap, (target.chap[0], _WRONG_ACCOUNT[1]), target.mutual)
-        attempts += [(admitted(target), chap, None) for chap in {*wrong} - {target.chap}]
+        wrong = (None, *old.accounts.items(), (target.chap[0], _WRONG_ACCOUNT[1]), target.mutual)
+        attempts += [(admitted(target), chap, None) for chap in {*wrong} - target.accounts.items()]
     if target.mutual:
         wrong = {old.mutual, _WRONG_ACCOUNT} - {None, target.mutual}
         attempts += [(admitted(target), target.chap, mutual) for mutual in wrong]

@@ -63,7 +63,8 @@ def check_records(site, state):
             "acl": set(export["acl"]),
             "floating": export.get("floating"),
             **{
-                key: export[key] for key in ("chap_user", "mutual_user", "anyone", "discovery_chap")
+                key: export[key]
+                for key in ("chap_users", "mutual_user", "anyone", "discovery_chap")
             },
         }
         for export in listed
@@ -90,7 +91,7 @@ def _record(site, state, target):
         },
         "acl": target.acl,
         "floating": site.expand(FLOATING_ADDRESS) if target.floating else None,
-        "chap_user": target.chap and site.expand(target.chap[0]),
+        "chap_users": [site.expand(user) for user in target.accounts],
         "mutual_user": target.mutual and target.mutual[0],
         "anyone": target.anyone,
         "discovery_chap": target.discovery_chap,

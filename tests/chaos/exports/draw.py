@@ -142,10 +142,11 @@ class _Drawer:
         secret = self._pick(("{s1}", "{s2}", "-"))
         user, target_user = self._pick(("u", "v", "{long}")), self._pick(("t", "t", "t", "u"))
         target_secret = self._pick(("{s3}", "{s4}", "{s1}"))
+        chap = {"{s1}": "--chap", "{s3}": "--add-chap", "{s4}": "--remove-chap u --add-chap"}
         return (
             maybe(0.2, *(f"--lun {number}" for number in (0, 0, 1, 2, 3, 255, 256)))
             + maybe(0.35, x, y, z, f"{x} {y}", f"{y} {z}", "--acl any")
-            + maybe(0.25, f"--chap {user} --chap-secret-file {secret}")
+            + maybe(0.25, f"{chap[target_secret]} {user} --chap-secret-file {secret}")
             + maybe(0.2, f"--mutual-chap {target_user} --mutual-chap-secret-file {target_secret}")
             + maybe(0.2, "--discovery-chap", "--discovery-chap", "--no-discovery-chap")
             + maybe(0.1, "--no-chap")
@@ -244,6 +245,8 @@ class _Drawer:
         words = f"connect-script {volume.name} --for {self._pick(('windows', 'linux'))}"
         for name in self.state.target_of(volume).paths:
             words += self._maybe(0.5, f"--address {name}={{{self.state.gateways[name].machine}}}")
+        if account := self.state.target_of(volume).chap:
+            words += f" --chap {account[0]}"
         yield self._command(words, run_dir=False)
 
     def _host(self):

@@ -102,7 +102,7 @@ def _choose_target(state, step, volume):
 
 
 def _visible_access(target):
-    return target.acl, target.chap and target.chap[0], target.anyone
+    return target.acl, target.accounts.keys(), target.anyone
 
 
 def _set_lun(state, step, target, volume, earlier):
@@ -133,11 +133,17 @@ def _set_access(step, target):
     if acl := step.values("--acl"):
         target.acl = frozenset(acl) - {"any"}
     if "--no-chap" in step:
-        if "--chap" in step or "--mutual-chap" in step:
+        if {"--chap", "--add-chap", "--remove-chap", "--mutual-chap"}.intersection(step.words):
             raise RefusedError("--no-chap contradicts an account")
-        target.chap, target.mutual, target.discovery_chap = None, None, False
+        target.accounts, target.mutual, target.discovery_chap = {}, None, False
     if "--chap" in step:
-        target.chap = step.value("--chap"), step.value("--chap-secret-file")
+        target.accounts = {step.value("--chap"): step.value("--chap-secret-file")}
+    if "--add-chap" in step:
+        target.accounts[step.value("--add-chap")] = step.value("--chap-secret-file")
+    if removed := step.value("--remove-chap"):
+        target.accounts.pop(removed, None)
+        if not target.accounts or removed == step.value("--add-chap"):
+            raise RefusedError("the account is the last one, or is also added")
     if "--mutual-chap" in step:
         target.mutual = step.value("--mutual-chap"), step.value("--mutual-chap-secret-file")
     target.discovery_chap = step.switch(
@@ -146,7 +152,7 @@ def _set_access(step, target):
     target.anyone = step.switch("--anyone", "--not-anyone", target.anyone)
     if not target.chap and (target.mutual or target.discovery_chap):
         raise RefusedError("the option requires --chap")
-    if target.mutual and set(target.mutual) & set(target.chap):
+    if target.mutual and set(target.mutual) & {*target.accounts, *target.accounts.values()}:
         raise RefusedError("mutual CHAP needs another name and secret")
 
 

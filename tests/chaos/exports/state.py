@@ -85,11 +85,16 @@ class Target:
     luns: dict[int, Lun] = field(default_factory=dict)
     paths: dict[str, Path] = field(default_factory=dict)
     acl: frozenset[str] = frozenset()
-    chap: tuple[str, str] | None = None
+    accounts: dict[str, str] = field(default_factory=dict)
     mutual: tuple[str, str] | None = None
     discovery_chap: bool = False
     anyone: bool = False
     floating: bool = False
+
+    @property
+    def chap(self):
+        """The account of the hosts: the newest, which tgtd would be the first to lose."""
+        return next(reversed(self.accounts.items()), None)
 
     def number_of(self, volume):
         return next((number for number, lun in self.luns.items() if lun.uid == volume.uid), None)

@@ -39,11 +39,14 @@ class Node:
         *,
         mpio: bool = True,
         claimed: bool = False,
+        chap: tuple[str, str] | None = None,
     ) -> None:
         self.number = number
         self.key = 0x7A00_0000_0000_0000 + number
         name = f"iqn.1991-05.com.microsoft:node{number}"
-        sessions = [Session(portal, target, name, n, timers) for n, portal in enumerate(portals)]
+        sessions = [
+            Session(portal, target, name, n, timers, chap=chap) for n, portal in enumerate(portals)
+        ]
         kind = ClaimedPath if claimed else Multipath
         self.multipath = kind(sessions, timers) if mpio else SinglePath(*sessions)
         self.disk = Disk(self.multipath, timers)

@@ -132,6 +132,14 @@ class Session:
             await asyncio.sleep(self._timers.busy_pause_s)
         return answer
 
+    async def switch_account(self, chap: tuple[str, str]) -> None:
+        """Drops the connection, and waits for a login with another CHAP account."""
+        self._chap, logins = chap, self.logins
+        if self._connection is not None:
+            self._connection.connected = False
+            self._notify()
+        await self._until(lambda: self.logins > logins)
+
     async def _login(self) -> RawSession:
         while True:
             with contextlib.suppress(OSError):

@@ -104,6 +104,10 @@ def test_a_volume_is_found_without_its_targets_name() -> None:
         ({"chap": CHAP, "mutual": Account("gate", CHAP.secret)}, "CHAP secrets are the same"),
         ({"chap": CHAP, "mutual": Account("alice", MUTUAL.secret)}, "user names are the same"),
         ({"chap": Account(GUARD, "x" * 12)}, GUARD),
+        ({"add_chap": Account(GUARD, "x" * 12), "chap": CHAP}, GUARD),
+        ({"chap": CHAP, "add_chap": MUTUAL, "mutual": MUTUAL}, "CHAP secrets are the same"),
+        ({"remove_chap": ("alice",)}, "without a CHAP account"),
+        ({"add_chap": CHAP, "remove_chap": (CHAP.user,)}, "the same account"),
         ({"gateway": "a;b"}, "not a valid gateway name"),
         ({"portals": tuple(f"127.0.0.1:{n}" for n in range(1, 10))}, "at most 8"),
     ],
@@ -158,7 +162,7 @@ def test_what_a_gateway_serves() -> None:
     )
     assert (lun.number, lun.volume, lun.at_open) == (7, "/v", "")
     assert found.acl == {"iqn.2026-11.a.b:c"}
-    assert (found.chap, found.mutual) == (CHAP, MUTUAL)
+    assert (found.accounts, found.mutual) == ({CHAP}, MUTUAL)
     assert found.portals == {"127.0.0.1:5000"}
 
 

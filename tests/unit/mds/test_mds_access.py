@@ -322,13 +322,16 @@ async def test_status_and_exports_show_a_client_only_its_volumes(gated, client):
         await admin.call("OpenFile", fileName=path)
         luns = [iscsi_pb2.ExportLun(lun=1, volume=path)]
         record = iscsi_pb2.ExportRecord(iqn=f"{IQN}{number}", luns=luns, chap_secret=CHAP)
-        assert (await admin.call("PutExport", record=record)).statusCode == ns.kOK
+        record.more_accounts.add(user="second", secret=CHAP)
+        reply = await admin.call("PutExport", record=record, knows_accounts=True)
+        assert reply.statusCode == ns.kOK
     status, exports = await client.call("Status"), await client.call("ListExports")
     assert [(s.volume, s.session_id) for s in status.sessions] == [("/one", "")]
     assert [entry.record.iqn for entry in exports.exports] == [f"{IQN}0"]
     assert CHAP not in exports.SerializeToString()
     assert CHAP.decode() not in json.dumps(gated.audit("change"))
     assert {"acl", "chap_user", "gateways"} <= gated.audit("change")[-1]["arguments"].keys()
+    assert gated.audit("change")[-1]["arguments"]["more_chap_users"] == ["second"]
     assert gated.audit("change")[-1]["arguments"]["volumes"] == ["/inner/vol"]
 
 

@@ -5,6 +5,7 @@ import asyncio
 
 import pytest
 import pytest_asyncio
+from gateway.proto.export_pb2 import PutExportRequest
 from support.mds_requests import change_owner
 from support.process import free_address
 from support.waiting import LIMIT_S, eventually
@@ -283,3 +284,14 @@ async def test_a_snapshot_is_exported_beside_its_volume_read_only_and_stays_mean
     revision = (await mds.client.get_export(IQN)).revision
     await mds.client.change_export(renamed, revision)
     await mds.client.delete_snapshot("w2@monday")
+
+
+async def test_further_accounts_are_listed_without_secrets_and_kept_from_old_clients(mds):
+    several = record(**SECRET, more_accounts=[{"user": "v", "secret": b"another-secret"}])
+    revision = (await mds.client.change_export(several, 0)).revision
+    [listed] = (await mds.client.list_exports())[1]
+    assert [(one.user, one.secret) for one in listed.record.more_accounts] == [("v", b"")]
+    several.ClearField("chap_user")
+    with pytest.raises(InvalidArgumentError, match="upgrade"):
+        await mds.client.call(PutExportRequest(record=several, expected_revision=revision))
+    assert (await mds.client.get_export(IQN)).record.more_accounts == several.more_accounts

@@ -19,6 +19,8 @@ struct answer {
     bool has_target;
     bool has_list; // of those allowed
     bool allowed;
+    bool has_users; // of CHAP
+    bool authenticated;
     bool has_address;
 };
 
@@ -40,7 +42,8 @@ static void put_address(struct answer *answer, const char *portal) {
 
 static void finish_target(struct answer *answer) {
     bool told = answer->has_target && answer->has_address && !answer->full &&
-                (!answer->has_list || answer->allowed);
+                (!answer->has_list || answer->allowed) &&
+                (!answer->has_users || answer->authenticated);
     if (told) {
         answer->whole = answer->used;
     }
@@ -52,6 +55,7 @@ static void begin_target(struct answer *answer, const char *name) {
     finish_target(answer);
     answer->has_target = wanted == NULL || strcasecmp(wanted, name) == 0;
     answer->has_list = answer->allowed = answer->has_address = false;
+    answer->has_users = answer->authenticated = false;
     put(answer, "TargetName=", name);
 }
 
@@ -64,7 +68,8 @@ static void take_line(struct answer *answer, const char *key, const char *value)
         answer->has_list = true;
         answer->allowed |= strcasecmp(value, asker->initiator) == 0;
     } else if (strcmp(key, "chap") == 0 && !asker->admitted) {
-        answer->has_target &= asker->chap_user != NULL && strcmp(value, asker->chap_user) == 0;
+        answer->has_users = true;
+        answer->authenticated |= asker->chap_user != NULL && strcmp(value, asker->chap_user) == 0;
     } else if (strcmp(key, "portal") == 0 || (strcmp(key, "local") == 0 && asker->local)) {
         put_address(answer, value);
     } else if (strcmp(key, six ? "any6" : "any4") == 0) {

@@ -5,7 +5,7 @@
 //
 //   target NAME          the lines up to the next are about it
 //   allow INITIATOR      only whom such lines name is told of it; without any, everybody
-//   chap USER            only initiators that have authenticated as USER are told of it
+//   chap USER            with such lines, only who has authenticated as one USER is told of it
 //   group TAG GATEWAY    the portal group in which this gateway serves it
 //   peer TAG GATEWAY     the portal group of another gateway that serves it
 //   portal ADDRESS:PORT,TAG

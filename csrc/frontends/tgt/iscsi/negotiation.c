@@ -181,6 +181,10 @@ static void record_request(struct negotiation *state, const char *text, size_t l
         copy_name(state->initiator, negotiation_value(text, length, "InitiatorName"));
         copy_name(state->target, negotiation_value(text, length, "TargetName"));
     }
+    if (state->challenged && state->chap_user[0] == '\0') { // tgtd checks the next request
+        copy_name(state->chap_user, negotiation_value(text, length, "CHAP_N"));
+        state->mutual = negotiation_value(text, length, "CHAP_C") != NULL;
+    }
 }
 
 int negotiation_request(struct negotiation *state, uint8_t flags, const char *text, size_t length,
@@ -219,6 +223,7 @@ static void edit_answer(struct negotiation *state, struct output *out, const cha
                         unsigned group) {
     state->declared |= value_of(pair, "MaxRecvDataSegmentLength") != NULL;
     state->uses_chap |= strcmp(pair, "AuthMethod=CHAP") == 0;
+    state->challenged |= value_of(pair, "CHAP_C") != NULL;
     record_burst(state, pair);
     if ((state->defaulted & default_bit(pair)) != 0) {
         return;

@@ -28,6 +28,8 @@ struct negotiation {
     const char *resumed;
     char initiator[NEGOTIATION_NAME_MAX];
     char target[NEGOTIATION_NAME_MAX];
+    char chap_user[NEGOTIATION_NAME_MAX]; // whose response to the challenge tgtd has been sent
+    bool mutual;                          // that request has also challenged the target
     bool discovery;
     bool uses_chap;     // tgtd has selected it
     bool lacks_md5;     // CHAP_A names only other algorithms
@@ -38,6 +40,7 @@ struct negotiation {
     uint32_t burst;   // the lowest MaxBurstLength that either side has sent; 0: none
     bool started;
     bool declared;
+    bool challenged;
     unsigned offered;   // bits of the keys with defaults that tgtd has received
     unsigned defaulted; // those of them that the initiator did not send
 };

@@ -359,6 +359,12 @@ static bool answer_login(int fd, struct login *login, const char *text, size_t l
         (void)bs_address_of(fd, true, peer, sizeof(peer));
         // gateway/iscsi/presence.py reads this line.
         host_log_warning("copygate: login of %s at %s", negotiation->initiator, peer);
+        if (negotiation->chap_user[0] != '\0') { // for gateway/iscsi/session_accounts.py
+            uint16_t tsih; // tgtd's number of the session, which it sends in host byte order
+            memcpy(&tsih, pdu + 14, sizeof(tsih));
+            host_log_warning("copygate: session %u uses %s CHAP as %s", tsih,
+                             negotiation->mutual ? "mutual" : "one-way", negotiation->chap_user);
+        }
         bs_session_begin(fd, pdu, negotiation);
         bs_login_forget(fd);
     }
