@@ -1,15 +1,17 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The longest IO pause of the Windows model, with default timers, when its gateway's machine goes.
 
-There are three machines with three disks each, and TLS (tests/chaos/floating).
+There are three machines with three disks each, and TLS (tests/chaos/floating). Then two such
+machines with a witness lose the link between them.
 """
 
 import asyncio
+import itertools
 import shutil
 from pathlib import Path
 
 from chaos.floating import site as sites
-from chaos.floating.trial import POWER_OFF, REBOOT, SILENT, lose_active_path, lose_holder
+from chaos.floating.trial import POWER_OFF, REBOOT, SILENT, cut_link, lose_active_path, lose_holder
 from loads import say
 from targets import Target
 
@@ -39,15 +41,28 @@ async def _measure(site: sites.Site) -> list[Target]:
     return found
 
 
+async def _measure_cut(site: sites.Site) -> list[Target]:
+    pauses = {}
+    for number, (mds, etcd) in enumerate(itertools.product((True, False), repeat=2)):
+        led = " and ".join(["the MDS"] * mds + ["etcd"] * etcd) or "nothing"
+        pauses[led] = await cut_link(site, f"cut{number}", leads_mds=mds, leads_etcd=etcd)
+        say(f"floating: cut link, the holder leads {led}: {pauses[led]:.1f} s")
+    each = "; ".join(f"the holder leads {led} {s:.1f}" for led, s in pauses.items())
+    what = "floating address, cut link between two data machines"
+    return [Target(what, 10.0, max(pauses.values()), False, "s", each)]
+
+
 def measure_floating(folder: Path) -> list[Target]:
     """Runs each fault once, because timers determine the pauses. Empty if it cannot run here."""
     if reason := sites.missing():
         say(f"floating: skipped: {reason}")
         return []
-    with (
-        sites.running(folder / "floating", sites.FULL) as site,
-        site.network.entered(sites.CLIENTS),
-    ):
-        found = asyncio.run(_measure(site))
-    shutil.rmtree(site.folder)
+    found = []
+    for layout, measure in ((sites.FULL, _measure), (sites.PAIR, _measure_cut)):
+        with (
+            sites.running(folder / "floating", layout) as site,
+            site.network.entered(sites.CLIENTS),
+        ):
+            found += asyncio.run(measure(site))
+        shutil.rmtree(site.folder)
     return found

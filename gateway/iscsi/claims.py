@@ -33,7 +33,7 @@ class _Claim:
 
 
 class Claims:
-    """`holds` says whether this machine has an address."""
+    """`holds` says whether this machine has an address, and may take its LUNs now."""
 
     def __init__(self, targets: Mapping[str, Target], holds: Callable[[str], bool]) -> None:
         self._targets = targets

@@ -85,7 +85,7 @@ class Gateway:
         """Those without a floating address."""
         self._poke = asyncio.Event()
         self._holder = Holder(client, access.gateway, self._targets, self._poke.set)
-        self._claims = Claims(self._targets, self._holder.holds)
+        self._claims = Claims(self._targets, self._holder.may_claim)
         self._users = LocalUsers(access.mds)
         self._portals = Portals(self._claims.await_luns, self._users)
         self._logins = Logins(self._targets)
@@ -114,6 +114,7 @@ class Gateway:
             (placement.run(), "the placement of LUNs"),
             (self._holder.watch_machine(), "the watcher of floating addresses"),
             (self._holder.watch_peers(), "the watcher of other gateways"),
+            (self._holder.probe_peers(), "the probes of other gateways"),
             (self._claims.run(), "the takeover of LUNs at floating addresses"),
             (space.keep_reporting(self._client, self._targets, self._known), "the space reports"),
         ):

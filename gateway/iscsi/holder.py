@@ -5,6 +5,7 @@ for and how well it could serve them, and reports which ones this machine holds 
 import asyncio
 import contextlib
 import logging
+import math
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -13,7 +14,8 @@ from typing import Any
 from gateway.client.mds import MdsClient
 from gateway.errors import CopygateError
 from gateway.iscsi import addresses, floating, luns, rules
-from gateway.iscsi.peers import Peers
+from gateway.iscsi.peers import RESET_S, Peers
+from gateway.iscsi.probes import Probes
 from gateway.iscsi.target import Target
 from gateway.proto.export_pb2 import GatewayReport
 from gateway.proto.iscsi_pb2 import ExportRecord
@@ -26,12 +28,20 @@ SPREAD_S = PEERS_S + 1.0
 """The other gateways know of a connection this long after it was first reported."""
 MDS_SILENCE_S = 5.0
 """Shorter than the time after which a LUN on standby becomes unavailable without the MDS."""
+CUT_OFF_S = 8.0
+"""Longer than a failover of the MDS. A gateway that gives an address up needs 3 s to retake it."""
+CONTEST_S = 60.0
+"""A gateway that is cut off may keep an address for this long, until its LUNs have noticed."""
 UNIT_SILENCE_S = 5.0
 RELEASE_S = 3.0
 REMOVAL_S = 15.0
 REPORTED_MAX = 1024
 """Connections in one report."""
 NO_UNIT = "copygate-portal is not running; start it with: systemctl start copygate-portal"
+STOPPING = "the gateway is stopping"
+CUT_OFF = "the gateway has no active LUN, and reaches neither the MDS nor all other gateways"
+REPLACED = "none of its LUNs is usable here, and another gateway serves them"
+WEAKER = "the gateway cannot serve all its LUNs, and another gateway is healthier"
 _RANKS = 24
 
 
@@ -45,9 +55,12 @@ def priority(usable: Sequence[bool], rank: int, *, holds: bool, has_hosts: bool)
     return rank + (_RANKS + 1) * (3 * health + holds + (holds and has_hosts))
 
 
-def _usable(target: Target) -> list[bool]:
+def _states(target: Target | None, ip: str) -> list[str]:
+    """A target that has not started counts as one unavailable LUN."""
+    if target is None or target.wanted.floating != ip:
+        return [luns.UNAVAILABLE]
     states = target.states() if target.open_portals else {}
-    return [states.get(u.number, luns.UNAVAILABLE) != luns.UNAVAILABLE for u in target.wanted.luns]
+    return [states.get(lun.number, luns.UNAVAILABLE) for lun in target.wanted.luns]
 
 
 @dataclass(slots=True)
@@ -59,6 +72,10 @@ class _Address:
     knows_peers: bool = False
     held_since_s: float | None = None
     hosts: list[str] = field(default_factory=list)
+    seen_s: dict[str, float] = field(default_factory=dict)
+    """The recent connections. A host may still wait on one that has ended here."""
+    doubted_s: float = -math.inf
+    """When it was last unknown whether this gateway or a silent one should have the hosts."""
 
 
 class Holder:
@@ -76,6 +93,7 @@ class Holder:
         self._targets = targets
         self._on_change = on_change
         self._addresses: dict[str, _Address] = {}
+        self._probes = Probes()
         self._removed_s: dict[str, float] = {}
         """When each address that this machine may still have has left the records."""
         self._mds_heard_s = self._unit_heard_s = time.monotonic()
@@ -107,6 +125,16 @@ class Holder:
     def holds(ip: str) -> bool:
         return bool(ip) and ip in addresses.assigned()
 
+    def may_claim(self, ip: str) -> bool:
+        """A takeover that waited behind a cut would fence the working holder after the repair."""
+        address = self._addresses.get(ip)
+        silent_s = self._probes.silent_since(self._others(address)) if address else None
+        return self.holds(ip) and (silent_s is None or self._hears_mds(silent_s))
+
+    def _hears_mds(self, silent_s: float) -> bool:
+        """Only a reply that has arrived since a cut shows on which side the MDS is."""
+        return self._mds_heard_s > max(silent_s, time.monotonic() - SPREAD_S)
+
     def problem(self, ip: str) -> str:
         """Why this machine cannot hold the address, or an empty text."""
         if (address := self._addresses.get(ip)) is None:
@@ -134,8 +162,8 @@ class Holder:
         return {"offers": [self._offer(ip, a) for ip, a in mine.items() if a.knows_peers]}
 
     def _offer(self, ip: str, address: _Address) -> dict[str, Any]:
-        targets = (one for one in self._targets.values() if one.wanted.floating == ip)
-        usable = [is_usable for one in targets for is_usable in _usable(one)]
+        states = [s for iqn in address.exports for s in _states(self._targets.get(iqn), ip)]
+        usable = [state != luns.UNAVAILABLE for state in states]
         names, since_s, now_s = [*address.members], address.held_since_s, time.monotonic()
         # A takeover needs the MDS. Without it, the holder's idle LUNs may be the first to fail.
         if since_s is None and now_s > self._mds_heard_s + MDS_SILENCE_S:
@@ -144,16 +172,58 @@ class Holder:
         place = (names.index(self._gateway) + floating.router_id(ip)) % len(names)
         rank = _RANKS - place * (_RANKS // len(names))
         own = priority(usable, rank, holds=since_s is not None, has_hosts=bool(address.hosts))
-        stale = set() if since_s is None else address.peers.to_reset(since_s, now_s)
+        silent_s = self._probes.silent_since(self._others(address))
+        refusal = self._refusal(address, states, silent_s)
         return {
             "ip": ip,
             "source": address.members[self._gateway],
-            "peers": [address.members[name] for name in names if name != self._gateway],
-            "priority": 0 if self._is_releasing else own,
+            "peers": self._others(address),
+            "priority": 0 if refusal else own,
+            "reason": refusal or ("" if all(usable) else WEAKER),
             "peer_holds": address.peers.has_holder,
             "held_s": None if since_s is None else now_s - since_s,
-            "stale": sorted(stale.difference(address.hosts)),
+            **self._for_hosts(address, silent_s, is_usable=any(usable)),
         }
+
+    def _others(self, address: _Address) -> list[str]:
+        """The own addresses of the gateways with which this one competes."""
+        members = address.members if self._gateway in address.members else {}
+        return [own for name, own in members.items() if name != self._gateway]
+
+    def _refusal(self, address: _Address, states: Sequence[str], silent_s: float | None) -> str:
+        """Why this machine must not have the address. A silent gateway does not hear priorities,
+        so each side of a cut decides for itself."""
+        if self._is_releasing:
+            return STOPPING
+        if silent_s is None or luns.ACTIVE in states:
+            return ""
+        now_s = time.monotonic()
+        if now_s > max(silent_s, self._mds_heard_s) + CUT_OFF_S:
+            return CUT_OFF
+        is_useless = {*states} == {luns.UNAVAILABLE}
+        return REPLACED if is_useless and address.peers.serves(silent_s, now_s) else ""
+
+    def _for_hosts(
+        self, address: _Address, silent_s: float | None, *, is_usable: bool
+    ) -> dict[str, Any]:
+        """The part of an offer that leads the hosts to the gateway that can serve them."""
+        since_s, now_s = address.held_since_s, time.monotonic()
+        recent = {host: s for host, s in address.seen_s.items() if now_s < s + RESET_S}
+        address.seen_s = recent | dict.fromkeys(address.hosts, now_s)
+        if silent_s is not None and not (is_usable and self._hears_mds(silent_s)):
+            address.doubted_s = now_s
+            # While a reply of the MDS is due, this may be the working holder, whose idle hosts
+            # would answer a rival.
+            waits = is_usable and now_s < self._mds_heard_s + SPREAD_S
+            return {"stale": [], "doubtful": [] if waits else sorted(address.seen_s)}
+        if since_s is None:
+            return {"stale": []}
+        sure_s = max(since_s, address.doubted_s)
+        stale = sorted(address.peers.to_reset(sure_s, now_s).difference(address.hosts))
+        if silent_s is None or address.peers.rival(since_s, now_s):
+            return {"stale": stale}
+        hosts = [*stale, *address.seen_s] if now_s < max(sure_s, silent_s) + CONTEST_S else []
+        return {"stale": stale, "announces": True, "contested": hosts}
 
     async def release(self) -> None:
         """Passes the addresses on. A host that lost its connection first would find the portal
@@ -190,6 +260,12 @@ class Holder:
                 log.info("this machine %s the floating address %s", "has" if holds else "lost", ip)
                 address.held_since_s = time.monotonic() if holds else None
                 self._on_change()
+
+    async def probe_peers(self) -> None:
+        """Runs until it is cancelled."""
+        await self._probes.run(
+            lambda: {own for one in self._addresses.values() for own in self._others(one)}
+        )
 
     async def watch_peers(self) -> None:
         """Runs until it is cancelled."""

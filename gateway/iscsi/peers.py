@@ -30,6 +30,8 @@ class Peers:
         self._ip = ip
         self._holding_s: dict[str, float] = {}
         """The gateways whose last report claims the address, with the time of that report."""
+        self._serving_s: dict[str, float] = {}
+        """Likewise, those that also serve one of its targets."""
         self._connections: dict[tuple[str, str], _Connection] = {}
         """By gateway, and the host's address and port."""
 
@@ -37,8 +39,11 @@ class Peers:
         """`targets` has the names of the targets on the address."""
         name, heard_s = report.gateway, now_s - report.heard_ms_ago / 1000
         self._holding_s.pop(name, None)
-        if any(one.iqn in targets and one.HasField("held_s") for one in report.targets):
+        self._serving_s.pop(name, None)
+        for one in (one for one in report.targets if one.iqn in targets and one.HasField("held_s")):
             self._holding_s[name] = heard_s
+            if one.serving:
+                self._serving_s[name] = heard_s
         for key, connection in list(self._connections.items()):
             if key[0] == name:
                 connection.dropped_s = min(connection.dropped_s, now_s)
@@ -50,6 +55,10 @@ class Peers:
     @property
     def has_holder(self) -> bool:
         return bool(self._holding_s)
+
+    def serves(self, since_s: float, now_s: float) -> bool:
+        """Whether another gateway has served at the address recently, and after `since_s`."""
+        return any(s > max(since_s, now_s - VALID_S) for s in self._serving_s.values())
 
     def rival(self, held_since_s: float, now_s: float) -> str | None:
         """A gateway that has the address at the same time as this one."""

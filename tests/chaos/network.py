@@ -206,6 +206,10 @@ class Network:
     def reboot(self, host: str) -> None:
         """The host forgets its connections, neighbours and added addresses, without a word to
         others. It keeps its hardware address and its cuts. Its processes must have ended."""
+        self.replug(host, self._hosts[host].renew)
+
+    def replug(self, host: str, meanwhile: Callable[[], None] = lambda: None) -> None:
+        """The host's interface is created again, with its hardware and IPv4 addresses."""
         namespace = self._hosts[host]
 
         def unplug(route: Any) -> str:
@@ -214,7 +218,7 @@ class Network:
             return str(link.get_attr("IFLA_ADDRESS"))
 
         hardware = namespace.links(unplug)
-        namespace.renew()
+        meanwhile()
         self._switch.links(lambda route: self._plug(route, host, address=hardware))
         namespace.links(lambda route: self._build_host(route, host))
 

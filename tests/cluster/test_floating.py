@@ -13,6 +13,7 @@ import os
 import re
 import signal
 import socket
+import time
 from asyncio import to_thread
 from dataclasses import replace
 from functools import partial
@@ -53,6 +54,9 @@ from support.windows.session import Command, Session
 from support.windows.single_path import SinglePath
 from support.windows.timers import WITH_TCP_LIMIT, Timers
 from support.windows.workload import Workload
+
+from gateway.iscsi.holder import CUT_OFF, CUT_OFF_S
+from gateway.iscsi.vrrp.keepalived import STUCK
 
 pytestmark = [
     pytest.mark.skipif(sites.missing() is not None, reason=str(sites.missing())),
@@ -287,8 +291,8 @@ def _ignore_gratuitous_arp(site):
     """Nor does either side ask for the other's hardware address by itself."""
     site.run(CLIENTS, "nft", "-f", "-", stdin=NO_GRATUITOUS_ARP)
     site.sysctl(CLIENTS, "ipv4/neigh/eth0/delay_first_probe_time", "3600")
-    [link] = json.loads(site.run(CLIENTS, "ip", "--json", "link", "show", "eth0"))
-    entry = [site.network.address(CLIENTS), "lladdr", link["address"], "dev", "eth0"]
+    entry = [site.network.address(CLIENTS), "lladdr", _hardware_address(site, CLIENTS)]
+    entry += ["dev", "eth0"]
     for machine in GATEWAYS:
         site.run(machine, "ip", "neighbour", "replace", *entry, "nud", "permanent")
 
@@ -387,6 +391,185 @@ async def test_address_stays_while_the_mds_is_down(site, target):
             await hosts.progress()
         await boot(site, STORE)
         assert (*site.holders(), hosts.session.logins) == before
+
+
+def test_unused_address_stays_while_the_mds_is_down_and_a_standby_stops(site, target):
+    holder = site.holder()
+    site.daemons[STORE]["mds"].kill()
+    site.daemons[_others(holder)[0]]["iscsi"].stop()
+    for _ in range(2 * round(CUT_OFF_S)):
+        time.sleep(1)
+        assert site.holders() == [holder]
+
+
+# A gateway reaches only the hosts
+
+
+def _said(site, machine, name="portal"):
+    """A function that returns what the daemon has logged since this call."""
+    log = site.daemons[machine][name].log
+    start = log.stat().st_size
+    return lambda: log.read_bytes()[start:].decode(errors="replace")
+
+
+async def _cut_off(site, volume, role, ip):
+    """Waits until the gateway in this role has competed for the address, and has given it up."""
+    await known_to_standbys(site, volume)
+    holder = await to_thread(site.holder, ip)
+    machine = holder if role == "holder" else _others(holder)[0]
+    said = _said(site, machine)
+    site.network.separate([machine], [STORE, *_others(machine)])
+    await eventually(lambda: f"address {ip}: {CUT_OFF}" in said(), "its refusal", interval=0.2)
+    remaining = await to_thread(site.holder, ip)
+    assert (remaining != machine, remaining == holder) == (True, role == "standby")
+    return remaining
+
+
+def _hardware_address(site, machine):
+    return json.loads(site.run(machine, "ip", "--json", "link", "show", "eth0"))[0]["address"]
+
+
+def _sends_to(site, ip):
+    [entry] = json.loads(site.run(CLIENTS, "ip", "--json", "neighbour", "show", ip))
+    return entry.get("lladdr")
+
+
+@pytest.mark.parametrize("ip", [FLOATING, FLOATING6], ids=["ipv4", "ipv6"])
+@pytest.mark.parametrize("role", ["holder", "standby"])
+async def test_hosts_leave_a_gateway_that_is_cut_off(site, volume, role, ip):
+    target = await to_thread(site.export, volume, ip=ip)
+    await to_thread(site.healthy)
+    async with writing(target, ip=ip) as hosts:
+        remaining = await _cut_off(site, volume, role, ip)
+        await hosts.progress()
+        logins = hosts.session.logins
+        site.network.heal()
+        await to_thread(site.healthy)
+        assert (site.holders(ip), hosts.session.logins) == ([remaining], logins)
+
+
+@pytest.mark.parametrize("ip", [FLOATING, FLOATING6], ids=["ipv4", "ipv6"])
+@pytest.mark.parametrize("role", ["holder", "standby"])
+async def test_idle_host_is_led_to_the_gateway_that_works(site, volume, role, ip):
+    target = await to_thread(site.export, volume, ip=ip)
+    await to_thread(site.healthy)
+    site.sysctl(CLIENTS, f"ipv{6 if ':' in ip else 4}/neigh/eth0/delay_first_probe_time", "3600")
+    async with windows(target, ip=ip) as node:
+        await node.disk.write(0, DATA)
+        working = _hardware_address(site, await _cut_off(site, volume, role, ip))
+        await eventually(lambda: _sends_to(site, ip) == working, "the host to follow", interval=0.2)
+        if role == "holder":
+            await eventually(lambda: node.multipath.sessions[0].logins > 1, "a new login")
+        assert await node.disk.read(0, SECTOR) == DATA
+
+
+async def test_host_that_ignores_gratuitous_arp_is_won_back(site, volume, target):
+    _ignore_gratuitous_arp(site)
+    async with windows(target) as node:
+        await node.disk.write(0, DATA)
+        await known_to_standbys(site, volume)
+        holder = await to_thread(site.holder)
+        standby = _others(holder)[0]
+        entry = [FLOATING, "lladdr", _hardware_address(site, standby), "dev", "eth0"]
+        site.network.separate([standby], [STORE, *_others(standby)])
+        site.run(CLIENTS, "ip", "neighbour", "replace", *entry, "nud", "stale")
+        working = _hardware_address(site, holder)
+        await eventually(lambda: _sends_to(site, FLOATING) == working, "its return", interval=0.2)
+
+
+# A standby's keepalived fails
+
+
+@contextlib.contextmanager
+def _unnoticed(site, machine):
+    """copygate-portal sees only the result of the block."""
+    os.kill(site.daemons[machine]["portal"].pid, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        os.kill(site.daemons[machine]["portal"].pid, signal.SIGCONT)
+
+
+def test_standby_takes_over_on_a_recreated_interface(site, target):
+    standby = _others(site.holder())[0]
+    before = _keepalived(site, standby)
+    with _unnoticed(site, standby):
+        site.network.replug(standby)
+        site.network.add_ipv6(standby)
+    site.move_address(standby)
+    assert (site.holders(), _keepalived(site, standby)) == ([standby], before)
+
+
+def _is_tentative(site, machine):
+    return SUBNET6 in site.run(machine, "ip", "-6", "address", "show", "tentative")
+
+
+def _make_tentative(site, machine, seconds):
+    [own] = {ip for ip in site.addresses(machine) if ip.startswith(SUBNET6)} - {FLOATING6}
+    site.sysctl(machine, "ipv6/conf/eth0/dad_transmits", str(seconds))
+    for verb in ("delete", "add"):
+        site.run(machine, "ip", "address", verb, with_prefix(own), "dev", "eth0")
+
+
+def _holder_of_ipv4_only(site, volume):
+    site.export(volume, ip=FLOATING6)
+    site.healthy()
+    if (machine := site.holder()) == site.holder(FLOATING6):
+        site.copygate("iscsi", "unexport", volume, "--gateway", machine)
+        site.holder(FLOATING6, other_than=machine)
+        site.copygate("iscsi", "export", volume, "--floating", with_prefix(FLOATING6))
+        site.healthy()
+        time.sleep(ELECTION_S)
+    assert site.holder(FLOATING6) != machine
+    return machine
+
+
+def test_standby_with_a_tentative_address_is_reported_and_then_takes_over(site, volume):
+    standby = _holder_of_ipv4_only(site, volume)
+    _make_tentative(site, standby, 15)
+    wait_until(lambda: "is tentative" in str(site.status()["warnings"]), "the warning")
+    site.healthy()
+    site.move_address(standby)
+    assert site.holder(FLOATING6) == standby
+
+
+def test_failed_instance_is_reported_and_repaired_beside_a_held_address(site, volume):
+    """keepalived 2.2.7 gives an instance up if it cannot bind its socket. 2.3 tries again."""
+    standby = _holder_of_ipv4_only(site, volume)
+    portal_said, gateway_said = _said(site, standby), _said(site, standby, "iscsi")
+    with _unnoticed(site, standby):
+        _make_tentative(site, standby, 2)
+        os.kill(_keepalived(site, standby)[0], signal.SIGHUP)
+        wait_until(lambda: not _is_tentative(site, standby), "a usable address", interval=0.2)
+    if "v2.2." in site.daemons[standby]["portal"].log.read_text():
+        wait_until(lambda: STUCK in gateway_said(), "the report", interval=0.2)
+    site.healthy()
+    assert (site.holders(), "giving up" in portal_said()) == ([standby], False)
+    site.move_address(standby)
+    assert site.holder(FLOATING6) == standby
+
+
+def test_frozen_keepalived_of_a_standby_is_replaced(site, target):
+    standby = _others(site.holder())[0]
+    frozen = _keepalived(site, standby)
+    for pid in frozen:
+        os.kill(pid, signal.SIGSTOP)
+    wait_until(lambda: not any(map(runs, frozen)), "the end of keepalived")
+    site.move_address(standby)
+
+
+def test_last_standby_without_a_link_is_a_fault_and_the_log_has_the_reason(site, target):
+    holder = site.holder()
+    said = _said(site, holder)
+    site.run(holder, "ip", "link", "set", "eth0", "down")
+    try:
+        wait_until(lambda: f"address {FLOATING}: the interface eth0 has no link" in said(), "it")
+        [standby] = {*_others(holder)} - {site.holder()}
+        wait_until(lambda: "has lost a path" in str(site.status()["warnings"]), "the warning")
+        site.daemons[standby]["portal"].stop()
+        wait_until(lambda: "(and 1 more without a standby)" in _faults(site), "the fault")
+    finally:
+        site.power_off(holder)
 
 
 # No holder, or two

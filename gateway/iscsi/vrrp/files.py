@@ -5,6 +5,7 @@ import re
 from pathlib import Path
 
 CONFIG = "keepalived.conf"
+STATES = "states"
 
 
 def folder_of(gateway_folder: Path) -> Path:

@@ -15,6 +15,7 @@ from gateway.iscsi.vrrp.offer import Address
 
 ERRORS = (OSError, NetlinkError)
 _NUD_REACHABLE = 0x02
+_IFA_F_TENTATIVE = 0x40
 _DISCARD_PORT = 9
 
 
@@ -23,11 +24,14 @@ class Link:
     """An interface, and one of its addresses."""
 
     index: int
+    name: str
     address: Interface
+    is_tentative: bool
+    """No socket can use an IPv6 address until it is known to be unique."""
 
-    @property
-    def name(self) -> str:
-        return socket.if_indextoname(self.index)
+    def is_current(self) -> bool:
+        """An interface that is created again has another index."""
+        return (self.index, self.name) in socket.if_nameindex()
 
 
 def family_of(ip: Address) -> socket.AddressFamily:
@@ -36,12 +40,14 @@ def family_of(ip: Address) -> socket.AddressFamily:
 
 def links() -> dict[Address, Link]:
     """By each address of this machine."""
-    found = {}
+    found, names = {}, dict(socket.if_nameindex())
     with IPRoute() as netlink:
         for one in netlink.get_addr():
             ip = one.get_attr("IFA_LOCAL") or one.get_attr("IFA_ADDRESS")
-            address = ipaddress.ip_interface(f"{ip}/{one['prefixlen']}")
-            found[address.ip] = Link(one["index"], address)
+            address, index = ipaddress.ip_interface(f"{ip}/{one['prefixlen']}"), one["index"]
+            if index in names:
+                is_tentative = bool(one["flags"] & _IFA_F_TENTATIVE)
+                found[address.ip] = Link(index, names[index], address, is_tentative)
     return found
 
 

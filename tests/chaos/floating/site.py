@@ -50,10 +50,17 @@ class Layout:
     """The machines with an MDS and disks. With several, each also has a member of etcd."""
     disks: int = 1
     tls: bool = False
+    witness: str | None = None
+    """It has only a member of etcd."""
+
+    @property
+    def gateways(self) -> tuple[str, ...]:
+        return tuple(machine for machine in GATEWAYS if machine != self.witness)
 
 
 CHEAP = Layout((STORE,))
 FULL = Layout(GATEWAYS, disks=3, tls=True)
+PAIR = Layout(GATEWAYS[:2], disks=3, tls=True, witness=GATEWAYS[2])
 
 
 def missing() -> str | None:
@@ -94,6 +101,7 @@ class Site:
             machine: {} for machine in (*layout.stores, *GATEWAYS, CLIENTS)
         }
         self._members = layout.stores if len(layout.stores) > 1 else ()
+        self._members += (layout.witness,) if layout.witness else ()
         self._copygate = [COPYGATE, "--mds", self._addresses(layout.stores, _MDS)]
 
     def close(self) -> None:
@@ -136,7 +144,7 @@ class Site:
         for machine in self.layout.stores:
             for disk in range(1, self.layout.disks + 1):
                 self._add_chunkserver(machine, disk)
-        for machine in GATEWAYS:
+        for machine in self.layout.gateways:
             run_dir = ["--run-dir", self.sockets / machine]
             argv = [*self._copygate, "iscsi", "serve", "--gateway", machine, *run_dir]
             self.add(machine, "iscsi", argv, "runs until")
@@ -144,6 +152,8 @@ class Site:
         for machine in self.daemons.values():
             for daemon in machine.values():
                 daemon.wait_ready()
+        if self.layout.witness:
+            self.copygate("pool", "set", "default", "--replicas", "2", "--min-replicas", "1")
         self.healthy()
 
     def _configure(self, machine: str) -> None:
@@ -319,7 +329,7 @@ class Site:
 
     def move_address(self, machine: str) -> None:
         """Makes the machine the holder of all addresses, and waits for a healthy cluster."""
-        others = [self.daemons[other]["portal"] for other in GATEWAYS if other != machine]
+        others = [self.daemons[one]["portal"] for one in self.layout.gateways if one != machine]
         for daemon in others:
             daemon.stop()
         self.holder()

@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""The machine that serves a volume goes away and returns, on a site with the layout FULL."""
+"""The machine that serves a volume goes away and returns, on a site with the layout FULL.
+Or the link between the machines of a PAIR fails."""
 
 import asyncio
 import contextlib
@@ -14,7 +15,7 @@ from support.windows.disk import SECTOR, Disk
 from support.windows.timers import WITH_TCP_LIMIT
 
 from chaos.floating.hosts import REST_S, UNUSED, boot, known_to_standbys, writing
-from chaos.floating.site import GATEWAYS, Site, portal
+from chaos.floating.site import CLIENTS, GATEWAYS, Site, portal
 
 POWER_OFF, SILENT, REBOOT = "power-off", "power-off after acknowledging", "planned reboot"
 _PLACES = range(UNUSED, 1 << 30, 32 << 20)
@@ -77,6 +78,32 @@ async def lose_holder(site: Site, volume: str, fault: str, *, leads: bool) -> di
         await boot(site, holder)
     site.copygate("iscsi", "unexport", volume, "--force")
     return {"Windows": max(hosts.workload.longest_s, sweep.longest_s), "QEMU": hosts.qemu.longest_s}
+
+
+async def cut_link(site: Site, volume: str, *, leads_mds: bool, leads_etcd: bool) -> float:
+    """The longest pause of Windows while the hosts and the witness reach both data machines, and
+    during the repair. The arguments say what the holder of the floating address leads."""
+    target = site.export(volume)
+    leader = site.mds_leader()
+    [other] = {*site.layout.stores} - {leader}
+    holder, standby = (leader, other) if leads_mds else (other, leader)
+    site.move_address(holder)
+    async with writing(target) as hosts, _Sweep(hosts.node.disk).running() as sweep:
+        await known_to_standbys(site, volume)
+        await asyncio.to_thread(site.lead_etcd, holder if leads_etcd else standby)
+        assert (site.holders(), site.mds_leader()) == ([holder], leader)
+        site.network.partition(holder, standby)
+        await eventually(lambda: len(site.holders()) == 2, "a second holder", interval=0.2)
+        remaining = await asyncio.to_thread(site.holder)
+        await asyncio.to_thread(site.run, CLIENTS, "ip", "neighbour", "flush", "dev", "eth0")
+        await asyncio.gather(hosts.progress(), sweep.progress())
+        await eventually(lambda: asyncio.to_thread(_is_degraded, site), "an MDS", interval=1)
+        logins = hosts.session.logins
+        site.network.heal()
+        await asyncio.to_thread(site.healthy)
+        assert (site.holders(), hosts.session.logins) == ([remaining], logins)
+    site.copygate("iscsi", "unexport", volume, "--force")
+    return max(hosts.workload.longest_s, sweep.longest_s)
 
 
 def _is_degraded(site: Site) -> bool:

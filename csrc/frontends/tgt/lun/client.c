@@ -115,6 +115,9 @@ static void progress(struct bs_client *client) {
         }
         bs_reset_advance(lun);
         bs_task_set_resume(lun);
+        if (bs_reach_must_probe(lun)) {
+            bs_client_watch(client);
+        }
     }
 }
 

@@ -68,6 +68,8 @@ struct bs_lun {
     uint64_t lost_ns;    // when it lost its active volume, unless the MDS has answered since; or 0
     bool lacks_only_mds; // the MDS does not respond, but the volume's storage does
     bool out_of_reach;   // the store, as initiators are told
+    uint64_t probed_ns;  // since when the probes of a floating LUN have had no reply, or 0
+    bool is_isolated;    // that has lasted, so the gateway is told that the LUN is unavailable
     bool served_elsewhere; // another gateway could serve the volume; an extension says so
     bool active;           // this gateway is active/optimized; an extension says so
     bool awaits_hosts;     // the client's timer must run; an extension says so

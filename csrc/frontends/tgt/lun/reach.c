@@ -82,6 +82,21 @@ static bool is_stranded(const struct bs_lun *lun, uint64_t now) {
     return lun->lost_ns != 0 && now - lun->lost_ns > SILENCE_NS;
 }
 
+bool bs_reach_must_probe(const struct bs_lun *lun) {
+    return lun->options.floating && lun->active && lun->volume != NULL && mds_is_down(lun);
+}
+
+// An idle LUN has no command that could go unanswered, and would keep its floating address forever.
+// The probe asks only one copyset, so commands are still accepted.
+static void check_isolation(struct bs_lun *lun, uint64_t now) {
+    if (!bs_reach_must_probe(lun) || cg_volume_probe_storage(lun->volume) != CG_STORAGE_SILENT) {
+        lun->probed_ns = 0;
+    } else if (lun->probed_ns == 0) {
+        lun->probed_ns = now;
+    }
+    lun->is_isolated = lun->probed_ns != 0 && now - MAX(lun->probed_ns, lun->heard_ns) > SILENCE_NS;
+}
+
 // Windows leaves only a path that has failed. A standby path does no harm until a node registers,
 // which must succeed on every path. Until then it keeps the disk present during an outage of the
 // whole cluster.
@@ -120,6 +135,7 @@ bool bs_reach_check(struct bs_lun *lun) {
     }
     lun->lacks_only_mds = storage_answers(lun);
     discount_delays(lun, now);
+    check_isolation(lun, now);
     bool silent = is_silent(lun, now);
     lun->lacks_only_mds &= !silent;
     bool out_of_reach = silent || is_unanswered(lun, now) || is_stranded(lun, now) ||
@@ -142,7 +158,7 @@ bool bs_reach_check(struct bs_lun *lun) {
         // Repeated, because a login that was in progress can still complete.
         host_close_sessions(lun);
     }
-    return out_of_reach || lun->paused || lun->unanswered_ns != 0;
+    return out_of_reach || lun->paused || lun->unanswered_ns != 0 || bs_reach_must_probe(lun);
 }
 
 void bs_reach_stop(struct bs_lun *lun) {

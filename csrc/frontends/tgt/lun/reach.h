@@ -11,6 +11,9 @@
 // while commands are running or it returns true.
 bool bs_reach_check(struct bs_lun *lun);
 
+// Whether bs_reach_check must be called although no command is running.
+bool bs_reach_must_probe(const struct bs_lun *lun);
+
 // The LUN is being closed, and no longer keeps its target offline.
 void bs_reach_stop(struct bs_lun *lun);
 

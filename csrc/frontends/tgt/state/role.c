@@ -341,7 +341,8 @@ static void role_advance(struct lun_state *state) {
 static void report(struct lun_state *state) {
     enum lun_phase phase = state->machine.phase;
     const char *reason = phase == LUN_STANDBY || phase == LUN_UNAVAILABLE ? state->reason : "";
-    if (state->lun->out_of_reach && (phase == LUN_ACTIVE || phase == LUN_STANDBY)) {
+    bool is_unreachable = state->lun->out_of_reach || state->lun->is_isolated;
+    if (is_unreachable && (phase == LUN_ACTIVE || phase == LUN_STANDBY)) {
         phase = LUN_UNAVAILABLE;
         reason = "the cluster is unreachable";
     }
