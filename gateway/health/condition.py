@@ -12,14 +12,14 @@ from datetime import UTC, datetime
 from typing import Literal
 
 from gateway import held
-from gateway.health.paths import ACTIVE, REPORTS, SHARES, STANDBY, STRANDS
+from gateway.health.paths import ACTIVE, DOWN, REPORTS, SHARES, STANDBY, STRANDS
 from gateway.proto.conditions_pb2 import JobRecord, LunFacts, VolumeFacts
 from gateway.unfinished import LAZY_RESTORE, RECOVERY, REPLICATION
 from gateway.units import format_period
 from gateway.volumes.restore_state import part_path
 
 BACKUP, REPLICA = "backup", "replica"
-CEPH_FULL = "ceph_full"
+CEPH_FULL, NO_STANDBY = "ceph_full", "no_standby"
 THEN = "; then "
 """Separates the steps of a hint. The status shows each on a line of its own."""
 CLOCK_SKEW_S = 300
@@ -31,6 +31,7 @@ PROBLEMS = {
     "data_lost": "data lost",
     "not_served": "not served",
     CEPH_FULL: "Ceph pool full",
+    NO_STANDBY: "no standby",
     "replicas_differ": "replicas differ",
     "path_lost": "path lost",
     "host_outdated": "host refused",
@@ -261,8 +262,8 @@ def _is_served(lun: LunFacts) -> bool:
 
 
 def of_lun(lun: LunFacts) -> Iterator[VolumeProblem]:
-    """Yields a fault if no gateway is active, or else a warning if a path is lost. A host with an
-    outdated cache is another warning."""
+    """Yields a fault if no gateway is active or only one of several is left, or else a warning if
+    a path is lost. A host with an outdated cache is another warning."""
     if names := lun.outdated_hosts:
         more = f" and {len(names) - 1} more" * (len(names) > 1)
         what = f"{lun.volume} has changed behind the cache of {names[0]}{more}, whose IO fails"
@@ -271,8 +272,7 @@ def of_lun(lun: LunFacts) -> Iterator[VolumeProblem]:
     lost = [f"gateway {path.gateway} {path.problem}" for path in lun.paths if path.problem]
     if _is_served(lun):
         if lost:
-            what = f"the iSCSI export of {lun.volume} has lost a path: {'; '.join(lost)}"
-            yield VolumeProblem("path_lost", what, "see: copygate iscsi list", serious=False)
+            yield _of_lost_paths(lun, "; ".join(lost))
         return
     if lun.floating:
         yield _of_floating(lun, lost)
@@ -297,6 +297,15 @@ def of_lun(lun: LunFacts) -> Iterator[VolumeProblem]:
         remedy,
         serious=True,
     )
+
+
+def _of_lost_paths(lun: LunFacts, lost: str) -> VolumeProblem:
+    export, hint = f"the iSCSI export of {lun.volume}", "see: copygate iscsi list"
+    left = [path.gateway for path in lun.paths if path.state != DOWN]
+    if len(left) == 1 < len(lun.paths):
+        what = f"{export} has lost its last standby, and would stop with {left[0]}: {lost}"
+        return VolumeProblem(NO_STANDBY, what, hint, serious=True)
+    return VolumeProblem("path_lost", f"{export} has lost a path: {lost}", hint, serious=False)
 
 
 def _of_floating(lun: LunFacts, lost: list[str]) -> VolumeProblem:

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, replace
 
 from gateway.base.results import NOT_IN_JSON, json_key
 from gateway.health import filesystems, outages, pairs, second_network
+from gateway.health.condition import NO_STANDBY
 from gateway.health.outages import Outage
 from gateway.health.status import Chunkserver, Pool, Status
 from gateway.units import format_period, format_size
@@ -71,10 +72,16 @@ def is_unchecked(status: Status, key: str) -> bool:
 
 def of_volumes(status: Status) -> Iterator[Problem]:
     """Yields the faults of single volumes, which do not keep the cluster from being ready."""
+    exposed = []
     for one in status.volume_conditions:
         for p in one.condition.problems:
-            if p.serious:
+            if p.code == NO_STANDBY:
+                exposed.append(p)
+            elif p.serious:
                 yield Problem(p.what, p.hint, key=f"{_VOLUME}{p.code} {one.volume}")
+    if exposed:  # one gateway usually affects all exports
+        more = f" (and {len(exposed) - 1} more without a standby)" * (len(exposed) > 1)
+        yield Problem(exposed[0].what + more, exposed[0].hint, key=_VOLUME + NO_STANDBY)
     if status.volumes_unchecked:
         yield Problem("the MDS has not checked all volumes since its start", "repeat the command")
 

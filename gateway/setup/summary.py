@@ -7,6 +7,8 @@ from gateway.health import single_paths
 from gateway.health.status import Status
 from gateway.setup.model import SERVERS, Cluster
 
+_LOST_PATHS = ("path_lost", "no_standby")
+
 
 def is_redundant(cluster: Cluster, status: Status | None) -> bool:
     """Whether the cluster would now survive the loss of any one machine."""
@@ -24,7 +26,7 @@ def _of_exports(status: Status) -> Iterator[tuple[str, str]]:
     """The data survives a machine, but these exports may not."""
     yield from single_paths.warnings(status.single_path_exports)
     problems = (problem for one in status.volume_conditions for problem in one.condition.problems)
-    yield from ((one.what, one.hint) for one in problems if one.code == "path_lost")
+    yield from ((one.what, one.hint) for one in problems if one.code in _LOST_PATHS)
 
 
 def _of_network(cluster: Cluster, status: Status) -> Iterator[str]:

@@ -188,7 +188,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} volumes have the warning {{ $labels.problem }}"
+          summary: "{{ $value }} volumes have the problem {{ $labels.problem }}"
           action: "Run `copygate status` to see the volumes and the remedies."
       - alert: CopygateVolumeFailures
         expr: increase(copygate_volume_failures_total[5m]) > 0

@@ -45,8 +45,8 @@ def test_export_without_a_gateway_fails_the_check_but_not_the_probe(cluster):
         first.daemon.kill()
         second.command("take", "lun")
         assert second.exports()["lun"]["gateways"][0]["luns"][0]["state"] != "active"
-        wait_until(lambda: condition(cluster, "lun").summary == "path lost", interval=0.1)
-        assert "has lost a path: gateway g1" in cluster.copygate("status", "--check").stdout
+        wait_until(lambda: condition(cluster, "lun").summary == "no standby", interval=0.1)
+        assert "last standby" in cluster.copygate("status", "--check", status=1).stdout
         second.daemon.stop()
         wait_until(lambda: condition(cluster, "lun").served is False, interval=0.2)
         assert "/lun is not served" in cluster.copygate("status", "--check", status=1).stdout
@@ -57,7 +57,9 @@ def test_export_without_a_gateway_fails_the_check_but_not_the_probe(cluster):
             other.flush()
             second.daemon.start()
             follow_advice(cluster, "iscsi take", "--run-dir", second.folder)
+            first.daemon.start()
             await_health(cluster)
+        first.daemon.stop()
         second.daemon.stop()
         follow_advice(cluster, "iscsi unexport", "--run-dir", second.folder)
         assert health.status(cluster.session).healthy

@@ -143,6 +143,14 @@ def test_address_without_a_holder_is_a_fault():
     assert "no gateway has that address" in fault.what
 
 
+def test_lost_standby_is_a_fault_only_if_it_was_the_last():
+    [warning] = problems(g1={"held_s": 9}, g2={})
+    [fault] = problems(g1={"held_s": 9}, g2={"state": "unavailable", "reason": "no link"})
+    assert (warning.code, warning.serious) == ("path_lost", False)
+    assert (fault.code, fault.serious) == ("no_standby", True)
+    assert "no link" in fault.what
+
+
 def test_two_holders_are_a_fault_that_names_the_protocol():
     [fault] = problems(g1={"held_s": 90, "state": "active"}, g2={"held_s": 9, "rival": "g1"}, g3={})
     assert fault.serious

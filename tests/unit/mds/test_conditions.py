@@ -126,7 +126,7 @@ async def test_export_is_a_fault_unless_a_gateway_is_active(cluster, mds, monkey
     await report(mds, "g1", "active")
     assert await summary(mds) == "ok"
     await report(mds, "g2", "standby", stopped=True)
-    assert await summary(mds) == "path lost"
+    assert await summary(mds) == "no standby"
     monkeypatch.setattr(paths, "SILENCE_S", -1)
     assert await summary(mds) == "not served"
 
@@ -203,7 +203,7 @@ async def test_killed_gateway_is_not_active_beside_its_successor(cluster, mds):
     shared = st.SharedStateRecord(revision=1, state=state, token=0, owner_epoch=0)
     key = u64((await mds.client.info("v")).id)
     await mds.server.store.run(lambda txn: put_record(txn, Space.SHARED_STATES, key, shared))
-    assert await summary(mds) == "path lost"
+    assert await summary(mds) == "no standby"
     listed = await call(mds, lambda s: Exports(s, mds.config.store.parent).list())
     assert [g.luns[0].state for g in listed.exports[0].gateways] == ["fenced", "active"]
     await report(mds, "g1", "standby")
