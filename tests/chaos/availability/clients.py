@@ -17,10 +17,13 @@ from support.waiting import LIMIT_S, eventually
 from support.windows.disk import SECTOR, Disk
 from support.windows.mpio import Multipath
 from support.windows.session import Command, Session
+from support.windows.single_path import SinglePath
 
 from chaos.availability.site import CLIENTS, NBD_PORTS
 from chaos.availability.volumes import volume_name
+from chaos.network import SUBNET
 
+_FLOATING = f"{SUBNET}.200"
 KINDS = ("volume", "clone", "snapshot")
 USES = {kind: kind for kind in KINDS} | dict.fromkeys(
     ("cold", "hole", "overwrite", "allocate", "trim"), "volume"
@@ -74,14 +77,23 @@ class Initiator:
     def _portal(self, gateway):
         return f"{self._site.network.address(gateway)}:3260"
 
+    def _portals(self):
+        return [*map(self._portal, self.gateways)]
+
+    def _paths(self, sessions):
+        return (Multipath if self.name == "windows" else _OnePath)(sessions, self._timers)
+
     def _export(self):
-        shared = "clone" if self.name == "windows" else "volume"
         for gateway in self._site.gateways:
-            for lun, kind in enumerate(KINDS, 1):
-                words = ["export", volume_name(self.name, kind), "--iqn", self._target, "--512e"]
-                words += ["--lun", lun, "--gateway", gateway, "--portal", self._portal(gateway)]
-                words += ["--shared"] * (kind == shared)
-                self._site.iscsi(gateway, *words, "--allow-remote", "--acl", self._iqn)
+            portal = self._portal(gateway)
+            self._export_luns(gateway, "--gateway", gateway, "--portal", portal, "--allow-remote")
+
+    def _export_luns(self, gateway, *options):
+        shared = "clone" if self.name == "windows" else "volume"
+        for lun, kind in enumerate(KINDS, 1):
+            words = ["export", volume_name(self.name, kind), "--iqn", self._target, "--512e"]
+            words += ["--lun", lun, *["--shared"] * (kind == shared), "--acl", self._iqn]
+            self._site.iscsi(gateway, *words, *options)
 
     @property
     def _iqn(self):
@@ -91,16 +103,16 @@ class Initiator:
         await asyncio.to_thread(self._export)
         for lun, kind in enumerate(KINDS, 1):
             sessions = [
-                Session(self._portal(gateway), self._target, self._iqn, n, self._timers, lun=lun)
-                for n, gateway in enumerate(self.gateways, 2 * lun)
+                Session(portal, self._target, self._iqn, n, self._timers, lun=lun)
+                for n, portal in enumerate(self._portals(), 2 * lun)
             ]
-            paths = (Multipath if self.name == "windows" else _OnePath)(sessions, self._timers)
+            paths = self._paths(sessions)
             await cleanup.enter_async_context(paths.running())
             disk = _ScsiDisk(paths, self._timers)
             self.disks |= {use: disk for use in USES if USES[use] == kind}
 
-    def _finds_disk(self, gateway):
-        portal, timeout_s = self._portal(gateway), self._timers.login_s
+    def _finds_disk(self, portal):
+        timeout_s = self._timers.login_s
         with (
             contextlib.suppress(OSError),
             RawSession(portal, self._target, initiator=self._iqn, timeout_s=timeout_s) as session,
@@ -110,7 +122,7 @@ class Initiator:
 
     def log_in(self):
         """One attempt, which succeeds if a new session reads the volume's size."""
-        return any(self._finds_disk(gateway) for gateway in reversed(self.gateways))
+        return any(map(self._finds_disk, reversed(self._portals())))
 
     async def restore_paths(self):
         """Waits for all paths of a host that has several, and makes the first gateway active."""
@@ -121,6 +133,30 @@ class Initiator:
                 name = volume_name(self.name, kind)
                 await asyncio.to_thread(self._site.iscsi, "gw1", "take", name)
                 await self.disks[kind].read(0, SECTOR)  # an idle host would not notice the change
+
+
+class FloatingInitiator(Initiator):
+    """The model of Windows without MPIO, at a floating address that begins on `holder`."""
+
+    def __init__(self, site, timers, holder):
+        super().__init__(site, "floating", timers)
+        self.gateways, self._holder = site.gateways, holder
+
+    def _portals(self):
+        return [f"{_FLOATING}:3260"]
+
+    def _paths(self, sessions):
+        return SinglePath(*sessions)
+
+    def _export(self):
+        self._export_luns(self._holder, "--floating", f"{_FLOATING}/24")
+        self._site.move_address(_FLOATING, self._holder)
+
+    async def restore_paths(self):
+        await self._site.healthy()
+        await asyncio.to_thread(self._site.move_address, _FLOATING, self._holder)
+        for kind in KINDS:
+            await self.disks[kind].read(0, SECTOR)
 
 
 class _QemuDisk:

@@ -16,8 +16,8 @@ from pathlib import Path
 from support.forked import copygate_after
 from support.process import Daemon, says, tcp_accepts
 from support.stack import REGISTERED, hanging
-from support.tools import CLEAN_ENV, COPYGATE, ROOT, run
-from support.waiting import eventually
+from support.tools import CLEAN_ENV, COPYGATE, ROOT, run, which
+from support.waiting import eventually, wait_until
 
 CLIENTS = "clients"
 NBD_PORTS = {"nbd": 10809, "nbdkit": 10810}
@@ -52,7 +52,7 @@ class Site:
         self.nbd_host = "gw1" if layout.gateways == 1 else CLIENTS
         self._machines = layout.machines
         self._servers = _numbered("mds", layout.machines)
-        self._members, self._has_witness = _members(layout), layout.has_witness
+        self._members, self.has_witness = _members(layout), layout.has_witness
         self._mds = self._addresses(self._servers, _MDS)
         self._written = None
         self._daemons = {host: [] for host in namespaces(layout)}
@@ -97,7 +97,7 @@ class Site:
             if self._members:
                 argv += ["--etcd", self._addresses(self._members, _ETCD, "http://")]
             self.add(host, host, argv, _GRPC)
-        for disk in range(3 if self._has_witness else 1):
+        for disk in range(3 if self.has_witness else 1):
             for host in _numbered("cs", self._machines):
                 name = f"{host}-{disk}" if disk else host
                 argv = [*self._copygate, "chunkserver", "--data", self.folder / name]
@@ -105,7 +105,7 @@ class Site:
                 self.add(host, name, [*argv, "--zone", host, "--wal-size", "32M"], REGISTERED)
         for daemon in self._on(self._daemons):
             daemon.wait_ready()
-        if self._has_witness:
+        if self.has_witness:
             self.copygate("pool", "set", "default", "--replicas", "2", "--min-replicas", "1")
 
     def _start_etcd(self, host):
@@ -122,12 +122,26 @@ class Site:
         for host in self.gateways:
             argv = ["iscsi", "serve", "--gateway", host, "--run-dir", self.sockets / host]
             started.append(self.add(host, host, [*self._copygate, *argv], "runs until"))
+            if self.has_witness:
+                argv = [COPYGATE, "iscsi", "portal", "--run-dir", self.sockets / host]
+                started.append(self.add(host, f"{host}-portal", argv, "following"))
         for name, port in NBD_PORTS.items():
             argv = ["nbd", "serve", "--listen", f"tcp:{self._addresses([self.nbd_host], port)}"]
             argv += ["--allow-remote", *(["--plugin", "python"] if name == "nbdkit" else [])]
             started.append(self.add(self.nbd_host, name, [*self._copygate, *argv], port))
         for daemon in started:
             daemon.wait_ready()
+
+    def _has_address(self, gateway, ip):
+        return f" {ip}/" in run(*self.network.argv(gateway, [which("ip"), "address"])).stdout
+
+    def move_address(self, ip, gateway):
+        """Makes the gateway the holder of a floating address."""
+        [other] = {*self.gateways} - {gateway}
+        portal = self._daemons[other][-1]
+        portal.stop()
+        wait_until(lambda: self._has_address(gateway, ip), f"{gateway} to take {ip}")
+        portal.start()
 
     @property
     def _copygate(self):
@@ -150,7 +164,7 @@ class Site:
         done = self.copygate("status", "--check", "--json", status=None)
         state = json.loads(done.stdout).get("state", "fails")
         assert (state == "healthy") == (done.returncode == 0), done.stdout
-        return "warns" if state == "healthy" and "has lost a path" in done.stdout else state
+        return state
 
     def hosts_of(self, part):
         """The servers that fail. Of several, that is the one that leads."""

@@ -24,13 +24,19 @@ class Layout:
     """Each has an MDS and a chunkserver. With several, each also has a member of etcd."""
     gateways: int
     has_witness: bool = False
-    """It is a further member of etcd. Each machine then has three disks."""
+    """It is a further member of etcd. Each machine then has three disks, and a further host
+    uses a floating address."""
 
 
 SINGLE = Layout("One MDS, one replica, one gateway", machines=1, gateways=1)
 PAIR = Layout("One MDS, one replica, two gateways", machines=1, gateways=2)
 THREE = Layout("Three machines, two gateways", machines=3, gateways=2)
-TWO = Layout("Two machines and a witness, two gateways", machines=2, gateways=2, has_witness=True)
+TWO = Layout(
+    "Two machines and a witness, two gateways, with MPIO or a floating address",
+    machines=2,
+    gateways=2,
+    has_witness=True,
+)
 
 
 @dataclass(frozen=True)
@@ -38,7 +44,7 @@ class Row:
     layout: Layout
     part: str
     status: str
-    """The state that `copygate status` prints; "warns" of a lost path, "fails" without MDS."""
+    """The state that `copygate status` prints, or "fails" without MDS."""
     waits: frozenset = frozenset()
     """The columns that wait until the part returns. The others continue."""
     faults: tuple = FAULTS
@@ -51,11 +57,11 @@ ROWS = {
     "single-gateway": Row(SINGLE, "gateway", "degraded", ALL),
     "single-machine": Row(SINGLE, "machine", "fails", ALL),
     "pair-mds": Row(PAIR, "MDS", "fails", _WITHOUT_MDS),
-    "pair-gateway": Row(PAIR, "gateway", "warns"),
+    "pair-gateway": Row(PAIR, "gateway", "degraded"),
     "three-mds": Row(THREE, "MDS", "degraded"),
     "three-etcd": Row(THREE, "etcd member", "degraded"),
     "three-chunkserver": Row(THREE, "chunkserver", "degraded"),
-    "three-gateway": Row(THREE, "gateway", "warns"),
+    "three-gateway": Row(THREE, "gateway", "degraded"),
     "three-machine": Row(THREE, "machine", "degraded"),
     "two-machine": Row(TWO, "machine", "degraded"),
     "two-link": Row(TWO, "link", "degraded", faults=("cut off",)),

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from support.waiting import LIMIT_S, PATIENCE, eventually
 from support.windows.timers import Timers
 
-from chaos.availability.clients import Initiator, Qemu
+from chaos.availability.clients import FloatingInitiator, Initiator, Qemu
 from chaos.availability.site import CLIENTS, Site, namespaces
 from chaos.availability.table import ALL
 from chaos.availability.volumes import BLOCK, ORIGIN, PLACES, content
@@ -131,6 +131,9 @@ async def _run(site, failures, timers):
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(64))
     clients = [Initiator(site, name, timers) for name in ("windows", "one-path")]
     clients += [Qemu(site, name) for name in ("nbd", "nbdkit")]
+    if site.has_witness:  # gw1 fails; beyond a cut link, it competes with a holder that works
+        holder = "gw2" if any(row.part == "link" for row, _ in failures) else "gw1"
+        clients.append(FloatingInitiator(site, timers, holder))
     async with contextlib.AsyncExitStack() as cleanup:
         cleanup.callback(site.close)  # also ends the calls in which threads wait
         site.start()
