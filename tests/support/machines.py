@@ -205,6 +205,11 @@ class Machine:
         )
         self.run(f"ip address add {self.second_address}/24 dev eth1; ip link set eth1 up")
 
+    def set_rp_filter(self, interface, value):
+        """The machine's own /proc/sys is read-only."""
+        script = f"echo {value} >/proc/sys/net/ipv4/conf/{interface}/rp_filter"
+        run("nsenter", "-t", self._init, "-n", "sh", "-ec", script)
+
     def add_disk(self, path, fstab=True):
         """Mounts an empty directory of the host, and returns its path on the machine."""
         source = f"/disks/{path.replace('/', '_')}"

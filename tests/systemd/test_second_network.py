@@ -248,9 +248,9 @@ def test_second_addresses_of_three_machines_change_under_load(network):
                 machine.add_second_port()
             assert "shares an interface" in one.refusal("machine set-second-address 10.0.0.1")
             assert "not an address" in one.refusal("machine set-second-address 10.9.0.2")
-            one.run("echo 1 >/proc/sys/net/ipv4/conf/eth1/rp_filter")
+            one.set_rp_filter("eth1", 1)
             assert "rp_filter=2" in one.refusal("machine set-second-address 10.9.0.1")
-            one.run("echo 2 >/proc/sys/net/ipv4/conf/all/rp_filter")
+            one.set_rp_filter("all", 2)
 
             with host.pausing("three new second addresses", SECOND_S):
                 for machine in machines:
