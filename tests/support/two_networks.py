@@ -94,7 +94,7 @@ class Host:
     def await_obstacle(self, peer, *codes):
         wait_until(lambda: self.obstacle(peer) in codes, f"{codes} at host {self.number}")
 
-    def port_to(self, peer, protocol="tcp"):
+    def port_to(self, peer, protocol=socket.IPPROTO_TCP):
         found = self.shell(f"ip -json route get {peer.end.address} ipproto {protocol}")
         return json.loads(found)[0]["dev"]
 

@@ -21,6 +21,7 @@ from support.windows.workload import REGION, Workload
 pytestmark = pytest.mark.timeout(30 * LIMIT_S)
 
 FLOATING = "10.0.0.50"
+ALL_PAIRS = "node1 node2", "node1 node3", "node2 node3"
 UNIT = "copygate-network"
 DROP_INS = f"/run/systemd/system/{UNIT}.service.d"
 SECOND_S, LAN_S = 2 * PATIENCE, 10 * PATIENCE
@@ -236,7 +237,6 @@ def test_pair_survives_the_loss_of_each_lan_cable(network):
 
 
 def test_second_addresses_of_three_machines_change_under_load(network):
-    all_pairs = "node1 node2", "node1 node3", "node2 node3"
     with network:
         one, two, three = machines = add_machines(network, 1, 2, 3)
         token = one.copygate("setup --disk /mnt/d1")["token"]
@@ -255,14 +255,14 @@ def test_second_addresses_of_three_machines_change_under_load(network):
             with host.pausing("three new second addresses", SECOND_S):
                 for machine in machines:
                     machine.copygate(f"machine set-second-address {machine.second_address}")
-                assert links(one) == dict.fromkeys(all_pairs, "second")
+                assert links(one) == dict.fromkeys(ALL_PAIRS, "second")
             status = one.run(f"cat /proc/{shown(one, 'MainPID')}/status").stdout
             assert re.findall(r"Cap(?:Eff|Bnd):\s0*(\w+)", status) == ["3000", "3000"]
 
             with host.pausing("a changed second address", SECOND_S):
                 two.run("ip address flush dev eth1; ip address add 10.9.0.22/24 dev eth1")
                 two.copygate("machine set-second-address 10.9.0.22")
-                settle(one, *all_pairs)
+                settle(one, *ALL_PAIRS)
 
             refusal = three.refusal("machine set-address 10.9.0.3")
             with host.pausing("a removed second address", SECOND_S):
@@ -285,20 +285,29 @@ def test_second_addresses_of_three_machines_change_under_load(network):
             await_fault(one, "machine node3")
             boot(three)
             three.add_second_port()
-            settle(one, *all_pairs)
+            settle(one, *ALL_PAIRS)
 
-        one.copygate("iscsi unexport vol1 --force")
+
+def test_second_network_follows_a_new_first_address_and_new_secrets(network):
+    with network:
+        one, two, three = machines = add_machines(network, 1, 2, 3)
+        token = ""
+        for machine in machines:
+            machine.add_second_port()
+            words = f"setup --disk /mnt/d1 --second-address {machine.second_address}"
+            token = machine.copygate(words + " --join" * bool(token), token).get("token", token)
+        settle(one, *ALL_PAIRS)
         three.run("ip address add 10.0.0.33/24 dev eth0")
         three.copygate("machine set-address 10.0.0.33")
-        settle(one, *all_pairs)
-        assert "eth1" in one.run("ip route get 10.0.0.33 ipproto tcp").stdout
+        wait_until(lambda: "eth1" in one.run("ip route get 10.0.0.33 ipproto 6").stdout)
+        settle(one, *ALL_PAIRS)
 
         settings = "cat /etc/copygate/shared/network.json"
         key = json.loads(one.run(settings).stdout)["key"]
         token = one.copygate("cluster replace-secrets --yes")["token"]
         each([two, three], lambda m: m.copygate("cluster replace-secrets --join --yes", token))
-        settle(one, *all_pairs)
-        assert key not in one.run(settings).stdout
+        wait_until(lambda: not any(key in m.run(settings).stdout for m in machines), interval=1)
+        settle(one, *ALL_PAIRS)
 
 
 def test_removed_and_reset_machines_leave_nothing_of_the_second_network(network):
