@@ -23,7 +23,6 @@ pytestmark = [
     pytest.mark.timeout(3 * LIMIT_S),
 ]
 
-VRRP = 112
 FILTER = "nft 'add table inet t; add chain inet t c {{ type filter hook input priority 0; }}; {}'"
 
 
@@ -61,7 +60,7 @@ def test_tcp_takes_the_second_network_and_survives_its_failures(tmp_path, versio
     with site(tmp_path, version=version) as (switch, one, two), one.connect(two) as connection:
         assert connection.getsockname()[0] == one.end.address
         check_port(one, connection, "eth1")
-        assert one.port_to(two, VRRP) == "eth0"
+        assert one.port_to(two, socket.IPPROTO_UDP) == "eth0"
 
         # A segment that waited for this neighbour would not be repeated.
         pin_neighbour(one, two.end.second, "eth1")
@@ -126,7 +125,7 @@ def test_strict_reverse_path_filter_and_one_switch_for_both_ports_are_refused(tm
         check_fallback(one, two, connection, "rp_filter")
         one.sysctl("all/rp_filter=2")
         await_use(one, two)
-        assert one.port_to(two, VRRP) == "eth0"
+        assert one.port_to(two, socket.IPPROTO_UDP) == "eth0"
 
         one.add_address("eth0", "10.8.0.1")
         one.shell("ip address add 10.0.0.77/25 dev eth1")
