@@ -138,7 +138,9 @@ def test_one_account_is_never_taken_for_all(stack, exports, portal):
     assert admitted(portal, ALICE, BOB, CAROL) == [CAROL]
 
 
-def test_gateway_of_the_last_release_gets_no_second_account_unnoticed(exports, gateways, portal):
+def test_gateway_of_the_last_release_gets_no_second_account_unnoticed(
+    stack, exports, gateways, portal
+):
     path = {"gateway": "g2", "portals": [free_address()]}
     old = gateways("g2", AS_0_7)
     old.daemon.start()
@@ -154,6 +156,4 @@ def test_gateway_of_the_last_release_gets_no_second_account_unnoticed(exports, g
         exports.create("a", add_chap=BOB)
     exports.create("a", add_chap=BOB, force=True)
     old.daemon.start()
-    wait_until(
-        lambda: "upgrade" in (exports.list().exports[0].gateways[1].reason or ""), "the reason"
-    )
+    wait_until(lambda: "first CHAP" in stack.copygate("status", status=None).stdout, "the report")

@@ -9,6 +9,7 @@ by the command that makes the record and again by the gateway that serves it.
 """
 
 import asyncio
+import copy
 import math
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from functools import partial
@@ -48,6 +49,7 @@ RECORD_MAX = 32 << 10
 IQN_MAX = 223
 WAIT_MAX_MS = 10_000
 GATEWAYS_MAX = 1024
+IGNORES_ACCOUNTS = "it admits only the first CHAP account; upgrade the gateway"
 
 
 def _entry(stored: st.StoredExport) -> ex.ExportEntry:
@@ -93,8 +95,19 @@ def _mark_ignored_accounts(report: ex.GatewayReport, exports: Iterable[ex.Export
     several = {entry.record.iqn for entry in exports if entry.record.more_accounts}
     for target in report.targets:
         if target.iqn in several:
-            target.serving = False
-            target.reason = "it admits only the first CHAP account; upgrade the gateway"
+            target.reason = IGNORES_ACCOUNTS
+
+
+def _for_status(report: ex.GatewayReport) -> ex.GatewayReport:
+    """A path that ignores accounts counts as down. The gateways are not told so, because two such
+    gateways would keep taking the LUN from each other."""
+    if all(target.reason != IGNORES_ACCOUNTS for target in report.targets):
+        return report
+    shown = copy.deepcopy(report)
+    for target in shown.targets:
+        if target.reason == IGNORES_ACCOUNTS:
+            target.serving, target.open_portals = False, 0
+    return shown
 
 
 def drop_orphans(txn: Transaction) -> None:
@@ -388,7 +401,7 @@ class Exports:
         """The last report of each gateway that has reported `within_s`."""
         since_s = asyncio.get_running_loop().time() - within_s
         heard = (report for heard_s, report in self._gateways.values() if heard_s >= since_s)
-        return tuple(report for report in heard if not report.stopped or math.isinf(within_s))
+        return tuple(_for_status(one) for one in heard if not one.stopped or math.isinf(within_s))
 
     def _tell_gateways(
         self, response: ex.ListExportsResponse, now_s: float, *, logins: bool
