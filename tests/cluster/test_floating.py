@@ -429,6 +429,11 @@ def _hardware_address(site, machine):
     return json.loads(site.run(machine, "ip", "--json", "link", "show", "eth0"))[0]["address"]
 
 
+def _misdirect(site, ip, machine):
+    entry = [ip, "lladdr", _hardware_address(site, machine), "dev", "eth0", "nud", "stale"]
+    site.run(CLIENTS, "ip", "neighbour", "replace", *entry)
+
+
 def _sends_to(site, ip):
     [entry] = json.loads(site.run(CLIENTS, "ip", "--json", "neighbour", "show", ip))
     return entry.get("lladdr")
@@ -457,7 +462,10 @@ async def test_idle_host_is_led_to_the_gateway_that_works(site, volume, role, ip
     async with windows(target, ip=ip) as node:
         await node.disk.write(0, DATA)
         working = _hardware_address(site, await _cut_off(site, volume, role, ip))
-        await eventually(lambda: _sends_to(site, ip) == working, "the host to follow", interval=0.2)
+        for _ in range(3):  # keepalived itself repeats its announcement once
+            await eventually(lambda: _sends_to(site, ip) == working, "the host", interval=0.2)
+            _misdirect(site, ip, STORE)
+        await eventually(lambda: _sends_to(site, ip) == working, "the host", interval=0.2)
         if role == "holder":
             await eventually(lambda: node.multipath.sessions[0].logins > 1, "a new login")
         assert await node.disk.read(0, SECTOR) == DATA
@@ -470,9 +478,8 @@ async def test_host_that_ignores_gratuitous_arp_is_won_back(site, volume, target
         await known_to_standbys(site, volume)
         holder = await to_thread(site.holder)
         standby = _others(holder)[0]
-        entry = [FLOATING, "lladdr", _hardware_address(site, standby), "dev", "eth0"]
         site.network.separate([standby], [STORE, *_others(standby)])
-        site.run(CLIENTS, "ip", "neighbour", "replace", *entry, "nud", "stale")
+        _misdirect(site, FLOATING, standby)
         working = _hardware_address(site, holder)
         await eventually(lambda: _sends_to(site, FLOATING) == working, "its return", interval=0.2)
 
