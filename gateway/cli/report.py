@@ -4,6 +4,7 @@
 import os
 import socket
 from datetime import UTC, datetime, timedelta
+from email.headerregistry import Address
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +16,9 @@ from gateway.report import smtp
 lazy from gateway.proto.conditions_pb2 import UnitResult
 lazy from gateway.report import document, mailing, wording
 lazy from gateway.report.gather import daily_report
+lazy from gateway.report.urls import parse_urls
 lazy from gateway.security.identity import PEM_FILE
+lazy from gateway.textfile import read_text
 
 
 @click.group(invoke_without_command=True)
@@ -55,12 +58,12 @@ def unit_result(app: App, unit: str) -> None:
 
 
 @report.command()
-@click.option("--to", metavar="ADDRESS[,...]", help="The recipients. Required.")
-@click.option("--from", metavar="ADDRESS", help="The sender. Required.")
+@click.option("--to", metavar="ADDRESS[,...]", help="The recipients of the mail.")
+@click.option("--from", metavar="ADDRESS", help="The sender. Required for mail.")
 @click.option(
     "--smtp", metavar="HOST[:PORT]",
-    help="The mail server. Required. The default port is 587, or 465 with implicit TLS, or 25 "
-    "without TLS.",
+    help="The mail server. Required for mail. The default port is 587, or 465 with implicit TLS, "
+    "or 25 without TLS.",
 )  # fmt: skip
 @click.option(
     "--smtp-tls", type=click.Choice(list(smtp.PORTS), case_sensitive=False),
@@ -75,6 +78,11 @@ def unit_result(app: App, unit: str) -> None:
     "--smtp-password-file", type=click.Path(dir_okay=False), help="File with that user's password."
 )
 @click.option(
+    "--alert-url-file", type=click.Path(dir_okay=False),
+    help="File with up to 8 URLs of the Apprise library, one on each line. They receive the "
+    "alerts, but not the daily report.",
+)  # fmt: skip
+@click.option(
     "--daily-at", type=click.DateTime(["%H:%M"]), default="06:00", show_default=True,
     metavar="HH:MM", help="Time of the daily report, in UTC.",
 )  # fmt: skip
@@ -83,39 +91,37 @@ def unit_result(app: App, unit: str) -> None:
     default="/var/lib/copygate-report", show_default=True,
     help="Directory that records what was sent and what is still to be sent.",
 )  # fmt: skip
-@click.option("--test", is_flag=True, help="Send the report now, and record nothing.")
+@click.option("--test", is_flag=True, help="Send the report or a test now, and record nothing.")
 @pass_app
 def mail(app: App, *, daily_at: datetime, state_dir: Path, test: bool, **options: Any) -> None:
-    """Mail the daily report and the alerts that are due.
+    """Send the daily report and the alerts that are due.
 
     An alert is due when a fault has begun or ended, or when no MDS answers. The settings come from
     the [report] table of the configuration file; copygate-report.timer runs this command every
-    minute. If a mail cannot be sent, the command fails, and its next run sends the mail.
+    minute. If a message cannot be sent, the command fails, and its next run sends the message.
 
     Without --identity, the command uses the directory `identity` in --state-dir if it exists.
     """
-    for key in ("to", "from", "smtp"):
-        if not options[key]:
-            raise click.UsageError(
-                f"set {key} in the [report] table of the configuration, or --{key}"
-            )
-    recipients = smtp.parse_addresses(options["to"], "to")
-    server = smtp.Smtp.configure(
-        options["smtp"],
-        options["from"],
-        tls=options["smtp_tls"],
-        ca_file=options["smtp_ca"],
-        user=options["smtp_user"],
-        password_file=options["smtp_password_file"],
-    )
+    path = options["alert_url_file"]
+    urls = parse_urls(read_text(path, "the file of alert URLs")) if path else []
+    recipients: list[Address] = []
+    server = None
+    if not urls or any(options[key] for key in smtp.REQUIRED):
+        for key in smtp.REQUIRED:
+            if not options[key]:
+                raise click.UsageError(
+                    f"set {key} in the [report] table of the configuration, or --{key}"
+                )
+        server, recipients = smtp.from_settings(options)
     _prefer_own_identity(app, state_dir / "identity")
     if test:
-        sent = mailing.mail_test(app, server, recipients)
+        sent = mailing.mail_test(app, server, recipients, urls)
     else:
         sent = mailing.mail_due(
             app,
             server,
             recipients,
+            urls,
             state_dir=state_dir,
             daily_at=timedelta(hours=daily_at.hour, minutes=daily_at.minute),
             now=datetime.now(UTC).replace(microsecond=0),

@@ -46,7 +46,8 @@ _KEYS = {
     "etcd_password_file etcd_discovery etcd_quota lease allow_remote metrics group",
     "backup": "target volumes groups all_volumes exclude key_file endpoint region keep "
     "keep_last streams rate metrics_file max_age no_encryption",
-    "report": "to from smtp smtp_tls smtp_ca smtp_user smtp_password_file daily_at state_dir",
+    "report": "to from smtp smtp_tls smtp_ca smtp_user smtp_password_file "
+    "alert_url_file daily_at state_dir",
     "replicate": "to to_identity every max_age pool keep rate",
     "iscsi": "gateway metrics run_dir timeout",
     "web": "listen url tls_cert tls_key behind_proxy nbd_uri cluster_name run_dir",

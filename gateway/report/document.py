@@ -7,6 +7,7 @@ This module alone escapes content, so that a name is never markup or a control s
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from html import escape
+from typing import Literal
 
 # Mail programs discard style sheets, so each element has its own style.
 _BODY = "font-family:system-ui,sans-serif;font-size:15px;line-height:1.4;max-width:60em"
@@ -32,6 +33,9 @@ class Document:
     title: str
     introduction: str
     sections: Sequence[Section]
+    severity: Literal["info", "success", "failure"] = "info"
+    caption: str = "Copygate"
+    """A title without the users' text, for services that read a title as Markdown."""
 
 
 def printable(text: str) -> str:
@@ -45,6 +49,17 @@ def as_text(document: Document) -> str:
         lines += ["", section.heading]
         lines += (f"  {line}" for line in (*_text_table(section), *section.sentences))
     return "".join(f"{printable(line)}\n" for line in lines)
+
+
+def as_lines(document: Document) -> str:
+    """Without the title, and without columns, for a narrow screen. A row's last cell leads it."""
+    lines = []
+    for section in document.sections:
+        for *cells, last in section.rows:
+            details = ", ".join(map(" ".join, zip(section.columns, cells, strict=False)))
+            lines.append(f"{last} ({details})")
+        lines += section.sentences
+    return "\n".join(map(printable, (*lines, document.introduction)))
 
 
 def _text_table(section: Section) -> Iterator[str]:

@@ -5,9 +5,11 @@ import base64
 import contextlib
 import hashlib
 import ssl
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from email import policy, utils
 from email.headerregistry import Address
+from typing import Any
 lazy import smtplib
 lazy from email.header import Header
 lazy from email.message import EmailMessage
@@ -20,6 +22,8 @@ lazy from gateway.rpc.tls import lenient
 
 STARTTLS, IMPLICIT, NONE = "starttls", "implicit", "none"
 PORTS = {STARTTLS: 587, IMPLICIT: 465, NONE: 25}
+REQUIRED = ("to", "from", "smtp")
+"""The keys of the [report] table that mail needs."""
 TIMEOUT_S = 30
 ACCEPT_TIMEOUT_S = 600
 """RFC 5321, 4.5.3.2.6: a client that gives up sooner sends duplicates."""
@@ -135,6 +139,21 @@ class Smtp:
         message = f"cannot send mail to {recipient.addr_spec}: {printable(reason).rstrip('.')}"
         context = {"server": str(self.endpoint)}
         return kind(message, context=context, hint=hint, details={"reply": code})
+
+
+def from_settings(values: Mapping[str, Any]) -> tuple[Smtp, list[Address]]:
+    """The server and the recipients of a [report] table that has the REQUIRED keys."""
+    to = values["to"] if isinstance(values["to"], str) else ",".join(values["to"])
+    recipients = parse_addresses(to, "to")
+    server = Smtp.configure(
+        values["smtp"],
+        values["from"],
+        tls=values.get("smtp_tls"),
+        ca_file=values.get("smtp_ca"),
+        user=values.get("smtp_user"),
+        password_file=values.get("smtp_password_file"),
+    )
+    return server, recipients
 
 
 def compose(document: Document, sender: Address, recipient: Address) -> EmailMessage:

@@ -54,13 +54,22 @@ def alert(name: str, faults: Sequence[Fault], omitted: int, *, repeats: bool) ->
     """`faults` have begun or ended, the most urgent first. `omitted` counts further ones."""
     first, more = faults[0], len(faults) - 1 + omitted
     what = first.what[:SUBJECT_FAULT_MAX] + "..." * (len(first.what) > SUBJECT_FAULT_MAX)
-    title = f"Copygate {name}: {'fault ended' if first.ended else 'FAULT'}: {what}"
+    caption = f"Copygate {name}: {'fault ended' if first.ended else 'FAULT'}"
+    title = f"{caption}: {what}"
     notes = ["A fault keeps returning, so the mail about its end may be delayed by up to an hour."]
     return Document(
         f"{title} (and {more} more)" if more else title,
         "These faults have begun or ended. For the current state, run: copygate status",
         [_faults(faults, notes if repeats else [], omitted)],
+        "success" if first.ended else "failure",
+        caption,
     )
+
+
+def test(report: Document) -> Document:
+    """For a service that receives only alerts."""
+    text = f"{report.title}. Alerts arrive here when a fault begins or ends."
+    return Document(report.title, text, (), caption="Copygate: test")
 
 
 def no_report(name: str, fault: Fault) -> Document:

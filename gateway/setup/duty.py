@@ -11,7 +11,7 @@ from pathlib import Path
 from gateway.base.session import Session
 from gateway.errors import CopygateError
 from gateway.proto import security_pb2 as sec
-from gateway.report.mailing import STATE_FILE
+from gateway.report.ledger import STATE_FILE
 from gateway.rpc.endpoint import Endpoint
 from gateway.rpc.sockets import accepts
 from gateway.security.identity import replace_file

@@ -8,6 +8,7 @@ from support.mail import MailServer, body
 from support.secured import SecuredStack
 from support.smart import FAILING, FAILING_SERIAL, report_disks
 from support.waiting import wait_until
+from support.webhook import SECRET, Webhook
 
 from gateway.report.gather import daily_report
 
@@ -87,14 +88,37 @@ def test_fault_is_mailed_once_across_a_failover(tmp_path, stack_factory, request
     stack.stop(clean=False)
 
 
-def test_monitor_reads_the_report_with_certificates_and_a_client_cannot(tmp_path):
+def test_monitor_reads_the_report_and_sends_alerts_and_a_client_cannot(tmp_path):
     def report(identity):
         grpc = f"127.0.0.1:{stack.grpc_port}"
         with copygate.connect(stack.mds_address, mds_grpc=grpc, identity=identity) as connection:
             return connection.report()
 
     with SecuredStack(tmp_path) as stack:
-        found = report(stack.user("watcher", ["monitor"]))
+        watcher = stack.user("watcher", ["monitor"])
+        found = report(watcher)
         assert found.ended < found.certificates.first_expires < found.certificates.authority_expires
         with pytest.raises(copygate.AccessError):
             report(stack.user("other", read=["b"]))
+        _send_to_a_url_that_fails(stack, watcher, tmp_path)
+
+
+def _send_to_a_url_that_fails(stack, identity, folder):
+    def send(*options, **kwargs):
+        arguments = ("--alert-url-file", folder / "urls", "--state-dir", folder / "state", *options)
+        command = ("--identity", identity, "--log-level", "debug", "report", "mail", *arguments)
+        done = stack.copygate(*command, **kwargs)
+        assert SECRET not in done.stdout + done.stderr
+
+    with Webhook() as hook:
+        (folder / "urls").write_text(f"{hook.url}\r\n", encoding="utf-16")
+        send("--test")
+        assert hook.posts.pop()["message"].startswith("Test: Copygate ")
+        report_disks(stack, FAILING)
+        hook.status = 503
+        send(status=8)
+        assert "alerts cannot be sent by URL 1 (json)" in stack.copygate("status").stdout
+        hook.status = 200
+        send()
+        assert FAILING_SERIAL in hook.posts.pop()["message"]
+        assert "alerts cannot" not in stack.copygate("status").stdout

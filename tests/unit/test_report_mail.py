@@ -1,21 +1,28 @@
 # SPDX-License-Identifier: BSD-3-Clause
-"""The report's mail: TLS, login, names, and what the timer sends when."""
+"""The report's mail and URLs: TLS, login, names, and what the timer sends when."""
 # ruff: noqa: S106
 
 import asyncio
+import os
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from html.parser import HTMLParser
 
 import pytest
+from gateway.proto.cluster_pb2 import ClusterStatusResponse
 from support.etcd import make_certificates
 from support.mail import MailServer, body
+from support.waiting import wait_until
+from support.webhook import SECRET, Webhook
 
 from gateway.errors import AccessError, ConfigError, UnavailableError
-from gateway.report import alerts, mailing
+from gateway.health import failed_units
+from gateway.report import alerts, ledger, mailing, wording
 from gateway.report.document import Document, Section, printable
 from gateway.report.result import DailyReport, Fault
 from gateway.report.smtp import Smtp, parse_addresses
+from gateway.report.urls import parse_urls, prepare_process
 
 NOON = datetime(2027, 3, 1, 12, tzinfo=UTC)
 HELLO = Document("hello", "text", ())
@@ -146,20 +153,27 @@ class Timer:
         self.server, self.smtp, self.folder = server, smtp, folder
         self.now, self.faults, self.error, self.to = NOON, [], None, "ops@example.com"
         self.given_mds, self.cluster = "mds:6700", "uuid1"
+        self.urls, self.dead = [], []
+
+    def call(self, result):
+        status = ClusterStatusResponse(failed_units=[result] if result.failure else [])
+        self.dead = [Fault(one.key, one.what, one.hint) for one in failed_units.problems(status)]
 
     def gather(self, session):
         if self.error:
             raise self.error
         times = (self.now - timedelta(days=1), self.now)
         rest = (False, (), (), None, None, (), None, ())
-        return DailyReport("c1", self.cluster, *times, "healthy", (), *rest), self.faults
+        faults = self.faults + self.dead
+        return DailyReport("c1", self.cluster, *times, "healthy", (), *rest), faults
 
     def run(self, minutes=1):
         """Returns the subjects, without the name of the cluster."""
         self.now += timedelta(minutes=minutes)
         recipients, at = parse_addresses(self.to, "to"), timedelta(hours=6)
+        urls = parse_urls("\n".join(self.urls))
         mailing.mail_due(
-            self, self.smtp, recipients, state_dir=self.folder, daily_at=at, now=self.now
+            self, self.smtp, recipients, urls, state_dir=self.folder, daily_at=at, now=self.now
         )
         self.mails = self.server.take()
         return [mail["Subject"].removeprefix("Copygate c1: ") for mail in self.mails]
@@ -172,6 +186,7 @@ DISK_ENDED = replace(DISK, ended=NOON + timedelta(minutes=1))
 
 @pytest.fixture
 def timer(certificates, client, tmp_path, monkeypatch):
+    monkeypatch.setattr(os, "environ", dict(os.environ))
     with MailServer(certificates) as server:
         made = Timer(server, client(server), tmp_path / "state")
         monkeypatch.setattr(mailing, "gather_settled", made.gather)
@@ -350,7 +365,7 @@ def test_many_faults_make_one_mail_that_counts_all(timer):
 def test_damaged_state_mails_the_lasting_faults_again(timer):
     timer.faults = [DISK]
     timer.run()
-    (timer.folder / mailing.STATE_FILE).write_text('{"ops@example.com": [')
+    (timer.folder / ledger.STATE_FILE).write_text('{"ops@example.com": [')
     assert timer.run() == ["FAULT: disk full", DAILY]
 
 
@@ -359,7 +374,111 @@ def test_nothing_is_sent_while_the_state_cannot_be_saved(timer, monkeypatch):
         raise OSError(28, "No space left on device")
 
     with monkeypatch.context() as patch:
-        patch.setattr(mailing, "replace_file", full)
+        patch.setattr(ledger, "replace_file", full)
         with pytest.raises(OSError, match="space"):
             timer.run(24 * 60)
     assert timer.run() == [DAILY]
+
+
+def test_url_gets_the_alerts_but_no_daily_report(timer):
+    with Webhook() as hook:
+        timer.urls, timer.faults = [hook.url], [DISK]
+        assert timer.run(24 * 60) == ["FAULT: disk full", DAILY]
+        [post] = hook.posts
+        assert post["type"] == "failure"
+        assert "disk full (began 2027-03-01 12:00 UTC, ended ONGOING" in post["message"]
+        assert "Next: free space" in post["message"]
+        timer.smtp, timer.faults = None, [DISK_ENDED]
+        assert timer.run() == timer.run() == []
+        assert hook.posts[-1]["type"] == "success"
+        assert hook.take() == ["FAULT: disk full", "fault ended: disk full"]
+
+
+def test_dead_url_is_reported_to_the_others_and_gets_its_alerts_later(timer):
+    with Webhook() as dead, Webhook() as live:
+        timer.urls, timer.faults, dead.status = [dead.url, live.url], [DISK], 404
+        for _ in range(3):
+            with pytest.raises(UnavailableError, match=r"URL 1 \(json\): the service answered 404"):
+                timer.run()
+        problem = "alerts cannot be sent by URL 1 (json)"
+        assert live.take() == ["FAULT: disk full", f"FAULT: {problem}"]
+        assert len(timer.server.take()) == 2
+        dead.status = 200
+        assert timer.run() + timer.run() == [f"fault ended: {problem}"]
+        assert dead.take() == ["FAULT: disk full"]
+    assert SECRET not in (timer.folder / ledger.STATE_FILE).read_text()
+
+
+def test_url_that_apprise_refuses_stops_no_other_and_is_reported_until_it_is_removed(timer):
+    timer.urls, timer.faults = [f"nosuch://{SECRET}"], [DISK]
+    with pytest.raises(ConfigError, match=r"does not accept URL 1 \(nosuch\)") as error:
+        timer.run()
+    assert len(timer.server.take()) == len(timer.dead) == 1
+    assert SECRET not in str(error.value)
+    timer.urls = []
+    timer.run()
+    assert timer.dead == []
+
+
+def test_hanging_service_delays_neither_this_alert_nor_the_next(timer, monkeypatch):
+    monkeypatch.setattr(mailing, "ROUND_S", 0.05)
+    with ThreadPoolExecutor() as pool, Webhook() as hanging, Webhook() as live:
+        timer.urls, timer.faults = [hanging.url, live.url], [DISK]
+        hanging.answers.clear()
+        run = pool.submit(timer.run)
+        assert wait_until(live.take) == ["FAULT: disk full"]
+        timer.faults = [DISK, replace(DISK, key="other", what="other")]
+        assert wait_until(live.take) == ["FAULT: other"]
+        assert not hanging.posts
+        hanging.answers.set()
+        assert run.result() == ["FAULT: disk full", "FAULT: other"]
+        timer.run()
+        assert hanging.take() == ["FAULT: disk full", "FAULT: other"]
+
+
+def test_service_needs_a_certificate_that_the_system_trusts(certificates, tmp_path, monkeypatch):
+    def send(authority):
+        monkeypatch.setattr(os, "environ", {"SSL_CERT_FILE": str(authority)})
+        prepare_process()
+        parse_urls(hook.url)[0].send(HELLO)
+
+    with Webhook(tmp_path) as hook:
+        with pytest.raises(UnavailableError):
+            send(certificates / "other-ca.crt")
+        send(tmp_path / "cert.pem")
+        assert len(hook.posts) == 1
+
+
+def test_name_is_no_link_in_teams(tmp_path, monkeypatch):
+    monkeypatch.setenv("REQUESTS_CA_BUNDLE", f"{tmp_path}/cert.pem")
+    link = "[here](https://example.com)"
+    with Webhook(tmp_path) as hook:
+        [url] = parse_urls(f"workflows://{hook.address}/flow/signature")
+        url.send(wording.alert("c1", [replace(DISK, what=link)], 0, repeats=False))
+        [post] = hook.posts
+    texts = [one["text"] for one in post["attachments"][0]["content"]["body"] if "text" in one]
+    assert texts[0] == "Copygate c1: FAULT"
+    assert texts[1].startswith(r"\[here\]\(")
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        SECRET,
+        f'"json://a/{SECRET}"',
+        f"json://a/{SECRET} json://b",
+        "".join(f"a://{i}\n" for i in range(9)),
+    ],
+)
+def test_invalid_urls_are_refused_without_showing_them(text):
+    with pytest.raises(ConfigError) as error:
+        parse_urls(text)
+    assert SECRET not in str(error.value)
+
+
+def test_urls_are_read_without_comments_and_repetitions():
+    found = parse_urls("# Teams\n\n json://a \njson://a\nntfy://b\n")
+    assert [(one.name, one.url) for one in found] == [
+        ("URL 1 (json)", "json://a"),
+        ("URL 2 (ntfy)", "ntfy://b"),
+    ]

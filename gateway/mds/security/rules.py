@@ -5,6 +5,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any
 
+from gateway.health.failed_units import ALERTS
 from gateway.security.identity import ROLES
 
 EVERYONE = frozenset(ROLES)
@@ -224,7 +225,9 @@ RULES: dict[str, dict[str, Rule | Maker]] = {
         "GetConditions": lambda r: Rule(READERS, reads=tuple(r.paths)),
         "RecordJob": _io,
         "NoteBackupTarget": Rule(USERS),
-        "RecordUnit": Rule(ALL_VOLUMES | METADATA_SERVERS),
+        "RecordUnit": lambda r: Rule(  # whoever can send the alerts can say that it has failed
+            (OBSERVERS if (r.unit, r.host) == (ALERTS, "") else ALL_VOLUMES) | METADATA_SERVERS
+        ),
         "RecordDisks": Rule(ADMIN | CHUNKSERVERS),
         "ForgetJobs": _change_file,
         "PoolLimits": lambda r: _ADMINISTER if r.HasField("change") else Rule(READERS),
