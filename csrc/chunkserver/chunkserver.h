@@ -124,6 +124,7 @@ struct cg_chunkserver_copyset {
     uint32_t copyset;
     uint64_t member;
     bool incomplete; // its state is being copied: what its log had does not count
+    bool idle;       // nothing waits for its leader; see cg_store_want_leaders
     struct cg_copyset_log_status log;
     struct cg_chunkserver_lag lag[CG_RAFT_MEMBERS_MAX]; // in the order of log.peer
 };

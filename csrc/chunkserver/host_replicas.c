@@ -232,6 +232,7 @@ static void collect_copysets(struct cg_host_call *call) {
             .copyset = cg_copyset_id(copyset),
             .member = cg_copyset_member(copyset),
             .incomplete = cg_copyset_incomplete(copyset),
+            .idle = !cg_store_wants_leaders(store),
         };
         struct cg_chunkserver_copyset *out = &copysets->out[i];
         cg_copyset_log_status(cg_copyset_raft(copyset), &out->log);

@@ -93,12 +93,15 @@ class Asking:
 
     async def run(self) -> None:
         """Runs until it is cancelled."""
+        is_idle = True
         while True:
             await asyncio.sleep(CHECK_S)
             if not self.is_allowed:
                 continue
-            asking = self.update(await asyncio.to_thread(self._engine.copysets), time.monotonic())
-            if min(asking.values(), default=URGENT_S) < URGENT_S:
+            copysets = await asyncio.to_thread(self._engine.copysets)
+            asking = self.update(copysets, time.monotonic())
+            was_idle, is_idle = is_idle, all(one.idle for one in copysets)
+            if min(asking.values(), default=URGENT_S) < URGENT_S or (asking and was_idle > is_idle):
                 self._wake()
             if self._successors:
                 await asyncio.to_thread(self._resign, self._successors)

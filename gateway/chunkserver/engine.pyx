@@ -320,6 +320,7 @@ cdef extern from "chunkserver/chunkserver.h" nogil:
         uint32_t copyset
         uint64_t member
         bint incomplete
+        bint idle
         cg_copyset_log_status_t log
         cg_chunkserver_lag lag[9]
 
@@ -499,6 +500,7 @@ cdef _copyset(const cg_chunkserver_copyset *c):
             for i in range(log.peer_count)
         ),
         incomplete=c.incomplete,
+        idle=c.idle,
         last_term=log.last_term,
     )
 

@@ -134,6 +134,8 @@ class Copyset(NamedTuple):
     """Its state is being copied here: what its log had does not count."""
     last_term: int
     """Of the entry at `last_index`."""
+    idle: bool = False
+    """No request and no epoch waits for a leader."""
 
 
 class Transport(NamedTuple):

@@ -37,6 +37,7 @@ def copyset_report(
         durable_index=copyset.durable_index,
         incomplete=copyset.incomplete or None,
         asking_ms=None if asking_s is None else int(1000 * min(asking_s, ASKING_MAX_S)),
+        idle=(asking_s is not None and copyset.idle and not copyset.leader) or None,
     )
     if not leads:
         return report

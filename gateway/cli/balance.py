@@ -4,6 +4,7 @@
 import click
 
 from gateway.base.results import to_json
+from gateway.cli import site
 from gateway.cli.app import SIZE, App, pairs, pass_app, table
 from gateway.cli.audit import audit
 from gateway.cli.machine_changes import replace_secrets
@@ -17,7 +18,7 @@ lazy from gateway.api.copysets import Copysets
 
 @click.group("cluster")
 def cluster() -> None:
-    """Check, balance and secure the cluster.
+    """Check, stop, balance and secure the cluster.
 
     The cluster heals automatically. It re-creates the replicas of a failed disk on other
     chunkservers immediately, and the replicas of an unreachable chunkserver after 30 minutes (see
@@ -26,7 +27,17 @@ def cluster() -> None:
     """
 
 
-for command in (status, init, token, secure, renew_authority, replace_secrets, audit):
+for command in (
+    status,
+    site.stop,
+    site.start,
+    init,
+    token,
+    secure,
+    renew_authority,
+    replace_secrets,
+    audit,
+):
     cluster.add_command(command)
 
 

@@ -7,11 +7,12 @@ from pathlib import Path
 import click
 
 from gateway.cli import machine_changes
-from gateway.cli.app import App, pairs, pass_app, setup_log, table
+from gateway.cli.app import PERIOD, App, pairs, pass_app, setup_log, table
 from gateway.units import format_size
-lazy from gateway.api import machines
+lazy from gateway.api import machines, planned
 lazy from gateway.daemon.folder import exclusive, make_folder
 lazy from gateway.health.machines import Machine, Service
+lazy from gateway.health.planned import sentence
 lazy from gateway.health.status import Chunkserver, Device
 lazy from gateway.network import files, service
 
@@ -28,7 +29,7 @@ for command in machine_changes.COMMANDS:
 @machine.command("list")
 @pass_app
 def list_machines(app: App) -> None:
-    """List the machines with their services, version and disks.
+    """List the machines with their services and disks.
 
     A machine can be switched off if clients could continue to read and write without it. Switch off
     only one, and then look again.
@@ -46,6 +47,43 @@ def info(app: App, name: str, check: bool) -> int:
     found = machines.get_machine(app, name)
     app.emit(found, lambda: _show(found))
     return int(check and not found.can_switch_off)
+
+
+@machine.command()
+@click.argument("name", metavar="MACHINE")
+@click.option("--for", "seconds", type=PERIOD, help="How long the work may take, up to 7d.")
+@click.option("--end", is_flag=True, help="End the maintenance before its time is over.")
+@pass_app
+def maintenance(app: App, name: str, seconds: int | None, end: bool) -> None:
+    """Raise no alert while a machine is away for a time.
+
+    This stops nothing. Lost data, stopped IO and the faults of other machines still raise alerts. A
+    reboot needs no maintenance: a machine that shuts down cleanly has 30 minutes to return.
+
+    \b
+    copygate machine maintenance node1 --for 4h
+    copygate machine maintenance node1 --end
+    """
+    if end == (seconds is not None):
+        raise click.UsageError("give either --for or --end")
+    stop = planned.maintain(app, name, seconds)
+    text = sentence(stop) if stop else f"{name} is not in maintenance"
+    app.emit({"planned": stop}, lambda: click.echo(text))
+
+
+@machine.command(hidden=True)
+@click.option("--started", is_flag=True, help="Report the start instead.")
+@pass_app
+def announce(app: App, started: bool) -> None:
+    """Report this machine's shutdown. copygate-planned-stop.service runs this."""
+    planned.announce(app, returned=started)
+
+
+@machine.command("hand-over", hidden=True)
+@pass_app
+def hand_over(app: App) -> None:
+    """Wait until other gateways have activated the LUNs. copygate-shutdown.service runs this."""
+    planned.await_hand_over(app)
 
 
 @machine.command("report-disks", hidden=True)

@@ -17,7 +17,7 @@ lazy from gateway.setup.restart import plan as restart_plan
 @click.command()
 @pass_app
 def token(app: App) -> None:
-    """Print a token with which a machine joins or replaces another.
+    """Print a token for a new or replacing machine.
 
     Run this on a server. The token is valid for an hour, and gives full access to the cluster.
     """
@@ -48,7 +48,7 @@ def replace(
     witness: bool = False,
     second_address: str | None = None,
 ) -> None:
-    """Let this new or reinstalled machine replace a dead one.
+    """Replace a dead machine with this one.
 
     Turn MACHINE off for good, and get a token with `copygate machine token` on a server. Name empty
     disks, or all of the old machine's, which then copy only what they have missed.
@@ -76,7 +76,7 @@ def replace(
 @shared.dry_run_option
 @pass_app
 def remove(app: App, name: str, dry_run: bool) -> None:
-    """Move a machine's data away, and remove it from the cluster.
+    """Move a machine's data away, and remove the machine.
 
     Run this on a server. Once there are three servers, those can only be replaced.
     """
@@ -89,7 +89,7 @@ def remove(app: App, name: str, dry_run: bool) -> None:
 @shared.dry_run_option
 @pass_app
 def set_address(app: App, address: str, yes: bool, dry_run: bool) -> None:
-    """Move this machine's services to another of its addresses.
+    """Move this machine's services to another address.
 
     Move one machine at a time. With three servers, IO continues.
     """
@@ -126,7 +126,7 @@ def set_second_address(app: App, address: str | None, none: bool, dry_run: bool)
 @shared.dry_run_option
 @pass_app
 def restart(app: App, dry_run: bool) -> None:
-    """After an upgrade, restart this machine's outdated services.
+    """Restart this machine's services after an upgrade.
 
     It restarts them in a safe order, while IO continues. It does not reboot the machine.
     """
@@ -138,7 +138,7 @@ def restart(app: App, dry_run: bool) -> None:
 @shared.dry_run_option
 @pass_app
 def reset(app: App, yes: bool, dry_run: bool) -> None:
-    """Undo this machine's setup, unless that could lose data.
+    """Undo this machine's setup, unless data would be lost.
 
     It refuses while the machine could hold part of a volume. On a server that was given up, and
     during a rebuild, it leaves the data disks as they are.

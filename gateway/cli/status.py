@@ -13,7 +13,7 @@ from gateway.cli.app import App, pairs, pass_app, table
 from gateway.cli.pool import show_pools
 from gateway.errors import CopygateError
 from gateway.units import format_period, format_size
-lazy from gateway.health import advice, daemons, health, machines, outages
+lazy from gateway.health import advice, daemons, health, machines, outages, planned
 lazy from gateway.health.filesystems import WriteQueue
 lazy from gateway.health.pairs import shown, summary
 lazy from gateway.health.scrub import BadBlock, Scrub, differences
@@ -158,8 +158,10 @@ def _show_summary(found: Status) -> None:
             *_storage(found),
         ]
     )
-    for fault in found.faults[:FAULTS_SHOWN]:
-        click.echo(f"  fault: {fault}")
+    for stop in found.planned:
+        click.echo(f"  planned: {planned.sentence(stop)}")
+    for fault in sorted(found.faults, key=found.expected_faults.__contains__)[:FAULTS_SHOWN]:
+        click.echo(f"  {'expected' if fault in found.expected_faults else 'fault'}: {fault}")
     if len(found.faults) > FAULTS_SHOWN:
         click.echo(f"  and {len(found.faults) - FAULTS_SHOWN} more; see: copygate cluster check")
     for step in found.next:

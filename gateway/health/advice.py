@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterator
 
 from gateway import releases
-from gateway.health import faults, outages, pairs
+from gateway.health import faults, outages, pairs, planned
 from gateway.health.condition import CEPH_FULL, THEN
 from gateway.health.scrub import BadBlock, differences
 from gateway.health.status import Chunkserver, Status
@@ -52,13 +52,19 @@ def headline(status: Status) -> str:
             waiting = status.unserved_file_services
             some = "some " * any(s.needed and s.name not in waiting for s in status.file_services)
             return f"DEGRADED: IO to volumes continues, but {some}file systems are not served"
-        case "degraded" if status.ready:
+        case "degraded" if status.ready and not status.is_as_planned:
             what = "volumes" if any(faults.of_volumes(status)) else "file systems"
             what = "network links" if any(faults.of_network(status)) else what
             return f"DEGRADED: the servers work, but some {what} need attention"
         case "degraded":
-            return "DEGRADED: IO continues, but the cluster needs attention"
-    return f"UNAVAILABLE: {_outage(status)}"
+            rest = (
+                " during planned work"
+                if status.is_as_planned
+                else ", but the cluster needs attention"
+            )
+            return f"DEGRADED: IO continues{rest}"
+    is_stopped = planned.is_site_stopped(status)
+    return f"UNAVAILABLE: {'the cluster is stopped' if is_stopped else _outage(status)}"
 
 
 def _outage(status: Status) -> str:
@@ -100,7 +106,9 @@ def copyset_summary(status: Status) -> str:
 
 def steps(status: Status) -> list[str]:
     """What to do, the most urgent first."""
-    if status.healthy:
+    if planned.is_site_stopped(status):
+        return ["to start the cluster, run: copygate cluster start"]
+    if status.healthy or status.is_as_planned:
         return []
     of_volumes = [*dict.fromkeys(one.hint for one in faults.of_volumes(status) if one.hint)][:SHOWN]
     hints = dict.fromkeys(fault.hint for fault in faults.of_file_systems(status) if fault.hint)

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 
 from gateway.base.results import NOT_IN_JSON, json_key
-from gateway.health import filesystems, outages, pairs, second_network
+from gateway.health import filesystems, outages, pairs, planned, second_network
 from gateway.health.condition import NO_STANDBY
 from gateway.health.outages import Outage
 from gateway.health.status import Chunkserver, Pool, Status
@@ -43,18 +43,27 @@ def find(status: Status) -> list[Problem]:
 
 
 def by_key(status: Status) -> dict[str, Problem]:
-    """Returns the faults by their identity. Those that share a key become one."""
+    """Returns the unexpected faults by their identity. Those that share a key become one."""
     groups = defaultdict(list)
     for fault in find(status):
-        groups[fault.key or fault.what].append(fault)
+        if not is_expected(status, fault):
+            groups[fault.key or fault.what].append(fault)
     return {
         key: replace(group[0], what="; ".join(fault.what for fault in group))
         for key, group in groups.items()
     }
 
 
+def is_expected(status: Status, fault: Problem) -> bool:
+    return planned.explains(status, fault.key or fault.what)
+
+
 def is_unchecked(status: Status, key: str) -> bool:
-    """Whether the fault with this key can be missing from the status although it lasts."""
+    """Whether the fault with this key can be missing from by_key() although it lasts."""
+    return planned.explains(status, key) or _is_unknown(status, key)
+
+
+def _is_unknown(status: Status, key: str) -> bool:
     if key.startswith(_VOLUME):
         return bool(status.not_fit) or status.volumes_unchecked
     if key.startswith(_NETWORK):

@@ -19,6 +19,7 @@ from gateway.health import (
     filesystems,
     outages,
     pairs,
+    planned,
     reachability,
     repair,
     restores,
@@ -174,6 +175,7 @@ def describe(
         placement_faults=tuple(report.placement_faults),
         mds_unreachable=unreachable.mds if unreachable else None,
         links_only=links_only,
+        planned=tuple(map(planned.describe, report.planned_stops)),
         volume_conditions=conditions,
         volume_problems=volumes.count(report.conditions, conditions),
         volumes_unchecked=report.conditions.incomplete,
@@ -182,10 +184,12 @@ def describe(
     )
     found = replace(found, warnings=(*found.warnings, *_file_service_warnings(found)))
     found = _with_file_systems(found, report.file_services)
+    problems = faults.find(found)
     found = replace(
         found,
         ready=not faults.of_cluster(found),
-        faults=tuple(fault.what for fault in faults.find(found)),
+        faults=tuple(fault.what for fault in problems),
+        expected_faults=tuple(one.what for one in problems if faults.is_expected(found, one)),
         warnings=(*found.warnings, *map("; ".join, volumes.warnings(found))),
     )
     if not found.faults:

@@ -45,6 +45,10 @@ def shown(moment: str) -> str:
     return f"{moment[:16].replace('T', ' ')} UTC"
 
 
+def sole_copy_key(pool: Pool, copy: SoleCopy) -> str:
+    return f"sole copy of {pool.name} on {copy.machine}"
+
+
 def faults(pool: Pool, given_up: Collection[str]) -> Iterator[tuple[str, str | None, str]]:
     """Yields each fault with its remedy and its key."""
     for one in pool.sole_copies:
@@ -65,7 +69,7 @@ def faults(pool: Pool, given_up: Collection[str]) -> Iterator[tuple[str, str | N
             if one.online or one.machine in given_up
             else f"start the chunkservers of {one.machine}"
         )
-        yield what, hint, f"sole copy of {pool.name} on {one.machine}"
+        yield what, hint, sole_copy_key(pool, one)
     if pool.needing_both:
         yield (
             f"{pool.needing_both} copysets of pool {pool.name} need both of their replicas, until "

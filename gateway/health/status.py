@@ -3,7 +3,7 @@
 
 from dataclasses import dataclass, field
 
-from gateway.base.results import OMIT_IF_NONE
+from gateway.base.results import NOT_IN_JSON, OMIT_IF_NONE
 from gateway.health.condition import VolumeCondition
 from gateway.health.filesystems import EtcdSpace, FileSystemHealth
 from gateway.health.repair import Repair
@@ -365,6 +365,24 @@ class WaitingRestore:
 
 
 @dataclass(frozen=True, slots=True)
+class PlannedStop:
+    """A machine, or the whole cluster, that is stopped on purpose."""
+
+    machine: str | None
+    """None for the whole cluster."""
+    kind: str
+    """One of shutdown, maintenance and "cluster stop"."""
+    until: str
+    """When its consequences become faults that raise alerts."""
+    returned: bool
+    """The stop has ended, but replicas may still be catching up."""
+    overdue: bool = False
+    """The time is over, and the cluster is still stopped."""
+    hosts: tuple[str, ...] = field(default=(), metadata=NOT_IN_JSON)
+    """The addresses of the machine's MDS and etcd."""
+
+
+@dataclass(frozen=True, slots=True)
 class Status:
     """The health, capacity and servers of a cluster."""
 
@@ -430,6 +448,14 @@ class Status:
     """The iSCSI exports that would stop with one machine, in a cluster of several."""
     second_network: tuple[NetworkLink, ...] = ()
     """For each two servers that have second addresses."""
+    planned: tuple[PlannedStop, ...] = ()
+    expected_faults: tuple[str, ...] = ()
+    """Those of `faults` that follow from planned work. They raise no alert."""
+
+    @property
+    def is_as_planned(self) -> bool:
+        """Whether there is planned work, and it accounts for every fault."""
+        return bool(self.planned) and self.faults == self.expected_faults
 
     @property
     def unserved_file_services(self) -> tuple[str, ...]:

@@ -15,7 +15,7 @@ from gateway.errors import StorageError
 from gateway.health import condition, health, paths, single_paths
 from gateway.health.scrub import SHOWS_PRESENT
 from gateway.mds import backup_targets, devices, failed_units, status
-from gateway.mds.copysets import pool
+from gateway.mds.copysets import planned_stops, pool
 from gateway.mds.doors.answers import answer
 from gateway.mds.doors.context import Context
 from gateway.mds.doors.shared import Shared
@@ -74,6 +74,7 @@ class Conditions:
             "RecordJob": partial(self._serve, "RecordJob", self._record, co.RecordJobResponse),
             "ForgetJobs": partial(self._serve, "ForgetJobs", self._forget, co.ForgetJobsResponse),
             "NoteBackupTarget": self._note_target,
+            "PlanStop": self._plan_stop,
             "RecordUnit": self._record_unit,
             "RecordDisks": self._record_disks,
         }
@@ -218,6 +219,10 @@ class Conditions:
         user = who.name if who is not None and not who.roles & ALL_VOLUMES else ""
         note = partial(backup_targets.note, user=user, request=request, now_s=now_s)
         return Reply(await self._context.run(note))
+
+    async def _plan_stop(self, request: Any, _: bytes, _peer: Peer) -> Reply:
+        now_s = self._context.now_us() // 1_000_000
+        return Reply(await self._context.run(lambda txn: planned_stops.record(txn, request, now_s)))
 
     async def _record_unit(self, request: Any, _: bytes, _peer: Peer) -> Reply:
         now_s = self._context.now_us() // 1_000_000

@@ -120,6 +120,11 @@ def _health(status: Status) -> list[Metric]:
                 int(status.state in {"healthy", "degraded"}),
             ),
             (
+                "planned_work",
+                "1 if planned work accounts for every fault of `copygate status`.",
+                int(status.is_as_planned),
+            ),
+            (
                 "file_service_available",
                 "0 if a file metadata service has file systems and no leader.",
                 int(not status.file_systems_wait),

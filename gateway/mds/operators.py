@@ -9,7 +9,15 @@ from typing import Any
 
 from gateway.mds import devices, failed_units, status
 from gateway.mds.conditions import Conditions
-from gateway.mds.copysets import changes, chunkservers, copysets, moves, recovery, topology
+from gateway.mds.copysets import (
+    changes,
+    chunkservers,
+    copysets,
+    moves,
+    planned_stops,
+    recovery,
+    topology,
+)
 from gateway.mds.copysets.destinations import Destinations
 from gateway.mds.copysets.liveness import CopysetKey
 from gateway.mds.doors.context import Context
@@ -138,6 +146,7 @@ class Operators:
                 status.locate_bad_blocks(txn, response)
                 response.restores.extend(restores.incomplete(txn))
             response.failed_units.extend(failed_units.current(txn, clock.date_us // 1_000_000))
+            response.planned_stops.extend(planned_stops.current(txn, clock.date_us // 1_000_000))
             devices.add_to(txn, response, clock.date_us // 1_000_000)
             setup_records.mark_given_up(txn, response)
             damaged = context.store.damage.current(txn)

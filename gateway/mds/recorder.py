@@ -11,6 +11,7 @@ from typing import Any
 from gateway.daemon import background
 from gateway.errors import NoSpaceError, StorageError
 from gateway.health import health
+from gateway.mds.copysets import planned_stops
 from gateway.mds.doors.context import Context
 from gateway.mds.operators import Operators
 from gateway.mds.store import Space, Transaction
@@ -90,7 +91,10 @@ class Recorder:
             now_s = context.now_us() // 1_000_000
             if not self._is_settled():
                 return timeline, now_s
-            has_changed = timeline.observe(health.describe(report, "", {}), now_s)
+            status = health.describe(report, "", {})
+            has_changed = timeline.observe(status, now_s)
+            if any(one.returned for one in status.planned) and not status.expected_faults:
+                await context.store.run(planned_stops.forget_returned)
             self._add_load(timeline, now_s)
             if has_changed or context.now_ms() >= self._save_due_ms:
                 await self._save(timeline.records())

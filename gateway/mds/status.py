@@ -47,6 +47,7 @@ class _View:
     lags: Lags
     starting: bool
     """Nobody is known to be offline yet."""
+    waiting: frozenset[tuple[int, int]]
 
 
 def _awaited(servers: changes.Servers, liveness: Liveness, now_ms: int) -> frozenset[int]:
@@ -79,6 +80,7 @@ def _view(txn: Transaction, liveness: Liveness, now_ms: int) -> _View:
         liveness.leaders(now_ms, servers.reporting),
         liveness.lags,
         starting=liveness.unknown_ms(now_ms) > 0,
+        waiting=liveness.waiting(now_ms),
     )
 
 
@@ -123,6 +125,8 @@ def _copyset(txn: Transaction, view: _View, record: st.CopysetRecord) -> cl.Copy
         configuration_epoch=record.configuration_epoch,
         members=members,
     )
+    if (record.logical_pool_id, record.copyset_id) in view.waiting:
+        described.state = cl.CopysetStatus.DEGRADED
     if report is not None:
         voters = [m for m in members if not m.learner]
         online = [m.chunkserver_id for m in voters if m.online]
@@ -254,6 +258,7 @@ def _count(
     orphans = frozenset(leaderless)
     awaited = _awaited(servers, liveness, now_ms) if away else reporting
     ungranted = frozenset(table.without_open_grant())
+    waiting = liveness.waiting(now_ms)
     doubtful = list(table.doubtful(away | full, (*orphans, *late, *ungranted)))
     for key, copyset in doubtful:
         numbers = pools[copysets.place(key)[0]]
@@ -266,7 +271,9 @@ def _count(
         # One full disk is enough if another member is away.
         able = online if there >= majority else voters
         numbers["full"] += sum(i not in full for i in able) < majority
-        if there < majority or key in orphans:
+        if there and copysets.place(key) in waiting:
+            numbers["degraded"] += 1
+        elif there < majority or key in orphans:
             numbers["leaderless"] += 1
             numbers["without_majority"] += sum(i in awaited for i in voters) < majority
         elif behind and _is_blocked(liveness.lags, copysets.place(key), online, majority):

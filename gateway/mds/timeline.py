@@ -20,6 +20,8 @@ GAPS_MAX = 50
 TEXT_MAX = 400
 REPEAT_S = 900
 """A fault that returns within this time continues its record."""
+CONFIRM_S = 15
+"""During planned work, a fault must last so long. The hand-over of a machine is shorter."""
 SILENCE_MAX_S = 60
 """A longer time between two observations is a gap."""
 
@@ -39,6 +41,7 @@ class Timeline:
             key: HourRecord.FromString(stored[key]) for key in stored if key.startswith(_HOUR)
         }
         self.is_observing = False
+        self._seen_s: dict[str, int] = {}
 
     def records(self) -> dict[bytes, bytes]:
         """What the store should have."""
@@ -108,6 +111,7 @@ class Timeline:
 
     def _follow_faults(self, status: Status, now_s: int) -> bool:
         found = faults.by_key(status)
+        self._seen_s = {key: min(now_s, self._seen_s.get(key, now_s)) for key in found}
         latest = {record.key: record for record in self._faults.values()}
         before = {key for key, record in latest.items() if not record.HasField("ended_s")}
         ongoing = {key for key in before if key in found or faults.is_unchecked(status, key)}
@@ -115,6 +119,8 @@ class Timeline:
             latest[key].ended_s = now_s
         for key, problem in found.items():
             if key not in ongoing:
+                if status.planned and now_s - self._seen_s[key] < CONFIRM_S:
+                    continue
                 if len(ongoing) >= ONGOING_MAX:
                     self.coverage.omitted_s = now_s
                     continue

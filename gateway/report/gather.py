@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from gateway import cancellation
 from gateway.base.session import Session
 from gateway.errors import CopygateError
-from gateway.health import devices, failed_units, health
+from gateway.health import devices, failed_units, health, planned
 from gateway.health.condition import BACKUP
 from gateway.health.status import Status
 from gateway.proto.cluster_pb2 import ClusterStatusRequest, ClusterStatusResponse
@@ -76,7 +76,10 @@ def _gather(
         backups=backups,
         scrubs=tuple(ChunkserverScrub(s.id, s.scrub) for s in status.chunkservers if s.needed),
         certificates=certificates,
-        warnings=tuple(warning for warning in status.warnings if warning not in shown),
+        warnings=(
+            *map(planned.sentence, status.planned),
+            *(warning for warning in status.warnings if warning not in shown),
+        ),
     )
     alerts = (*failed_units.problems(response), *devices.problems(status.chunkservers))
     units = (Fault(one.key, one.what, one.hint) for one in alerts)

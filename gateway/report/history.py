@@ -14,6 +14,8 @@ DAY_S = 86_400
 TREND_S = 7 * DAY_S
 TREND_MIN_S = DAY_S // 2
 _HALF_HOUR_S = 1800
+_OF_CLIENTS = ("mds ", "route ", "data path")
+"""The keys of the faults that the MDS cannot see."""
 
 
 def moment(seconds: int) -> datetime:
@@ -34,6 +36,8 @@ def all_faults(timeline: GetTimelineResponse, status: Status) -> list[Fault]:
         duration_s = max(0, (ended_s or timeline.now_s) - record.began_s - record.paused_s)
         times = moment(record.began_s), None if ended_s is None else moment(ended_s)
         found.append(Fault(record.key, what, hint, *times, duration_s, record.occurrences))
+    if status.planned:  # the timeline decides which faults are more than a hand-over
+        current = {key: one for key, one in current.items() if key.startswith(_OF_CLIENTS)}
     found += (Fault(key, problem.what, problem.hint) for key, problem in current.items())
     return sorted(found, key=by_urgency)
 

@@ -52,6 +52,7 @@ from gateway.setup.restart import actions as restart_actions
 from gateway.setup.restart import plan as restart
 from gateway.setup.second_address import reporter
 from gateway.setup.set_address import plan as set_address
+from gateway.setup.site_units import SiteUnits
 from gateway.setup.step import Step
 from gateway.setup.web_page import WebPage
 
@@ -291,6 +292,7 @@ def follow() -> None:
     threading.Thread(target=reporter.report_always, name="network", daemon=True).start()
     due_s, problem = 0.0, ""
     followed: int | None = None
+    site = SiteUnits()
     while True:
         try:
             local = state.load()
@@ -303,6 +305,9 @@ def follow() -> None:
                 with _locked():
                     _converge(old_servers.steps, Actions(log.info), _refuse)
                 continue
+            if revision is not None:
+                with state.session(local.servers, "machine") as mds:
+                    site.follow(mds)
             if is_done and (time.monotonic() >= due_s or revision not in (None, followed)):
                 followed = revision
                 with _locked():

@@ -10,7 +10,7 @@ from gateway.api import problems
 from gateway.api.snapshots import SnapshotInfo
 from gateway.api.volumes import VolumeInfo
 from gateway.errors import AccessError, StorageError, UnavailableError
-from gateway.health import advice, faults
+from gateway.health import advice, faults, planned
 from gateway.health import filesystems as fs_health
 from gateway.health.filesystems import FileSystemHealth, Finding
 from gateway.health.health import describe_pools
@@ -48,6 +48,7 @@ def overview(request: Request, user: User) -> Response:
         "overview",
         status=status,
         headline=advice.headline(status).partition(": ")[2],
+        planned=[*map(planned.sentence, status.planned)],
         problems=faults.find(status) + warnings,
         charts=charts.of(user.cluster.activity()),
         rebuilds=rebuilds,

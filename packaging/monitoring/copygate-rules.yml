@@ -4,28 +4,28 @@ groups:
   - name: copygate-cluster
     rules:
       - alert: CopygateUnhealthy
-        expr: min(copygate_mds_healthy) == 0
+        expr: min(copygate_mds_healthy) == 0 unless on () max(copygate_mds_planned_work) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: A pool cannot be written or would not survive the failures that it was built for, or a volume has a fault
           action: "Run `copygate cluster check` to see the faults and their remedies."
       - alert: CopygateNotWritable
-        expr: min(copygate_mds_available) == 0
+        expr: min(copygate_mds_available) == 0 unless on () max(copygate_mds_planned_work) == 1
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: Some volumes cannot be opened or written
           action: "Run `copygate status` to see the cause."
       - alert: CopygateUnavailable
-        expr: max(copygate_mds_copysets{state="unavailable"}) > 0
+        expr: max(copygate_mds_copysets{state="unavailable"}) > 0 unless on () max(copygate_mds_planned_work) == 1
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} copysets have no majority or no leader: their IO is blocked"
           action: Start the chunkservers that `copygate status` shows as offline.
       - alert: CopygateDegraded
-        expr: max(copygate_mds_copysets{state="degraded"}) > 0
+        expr: max(copygate_mds_copysets{state="degraded"}) > 0 unless on () max(copygate_mds_planned_work) == 1
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -39,7 +39,7 @@ groups:
           summary: No metadata server is available; volumes cannot be opened, created or resized
           action: Start the metadata server. If it is running, check its log and `copygate status`.
       - alert: CopygateDown
-        expr: up{job="copygate"} == 0
+        expr: up{job="copygate"} == 0 unless on () max(copygate_mds_planned_work) == 1
         for: 3m
         labels: {severity: warning}
         annotations:
@@ -148,7 +148,7 @@ groups:
           summary: "The p99 latency of log writes on chunkserver {{ $labels.chunkserver }} is {{ $value }} s"
           action: Check the health of the disk (smartctl) and which other processes use it.
       - alert: CopygateReplicaBehind
-        expr: copygate_chunkserver_member_lag_entries > 10000
+        expr: copygate_chunkserver_member_lag_entries > 10000 unless on () max(copygate_mds_planned_work) == 1
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -167,7 +167,7 @@ groups:
   - name: copygate-volumes
     rules:
       - alert: CopygateVolumeNotServed
-        expr: max(copygate_mds_volume_problems{problem="not_served"}) > 0
+        expr: max(copygate_mds_volume_problems{problem="not_served"}) > 0 unless on () max(copygate_mds_planned_work) == 1
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -185,6 +185,7 @@ groups:
         expr: >
           max by (problem) (copygate_mds_volume_problems{
           problem!~"not_served|ceph_full|interrupted|restore_interrupted|held|data_lost|backup_late|backup_failed"}) > 0
+          unless on () max(copygate_mds_planned_work) == 1
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -217,7 +218,7 @@ groups:
   - name: copygate-file-systems
     rules:
       - alert: CopygateNoFileService
-        expr: min(copygate_mds_file_service_available) == 0
+        expr: min(copygate_mds_file_service_available) == 0 unless on () max(copygate_mds_planned_work) == 1
         for: 1m
         labels: {severity: critical}
         annotations:

@@ -130,3 +130,33 @@ def test_writes_continue_while_a_disk_hangs_and_while_the_pool_grows(site, tmp_p
     site.cut("node2")
     writer.prove_unblocked()
     writer.stop()
+
+
+def test_machine_that_was_stopped_on_purpose_stays_current_until_io_needs_the_other(site):
+    def stop(machine):
+        for disk in site.machines[machine]:
+            disk.stop()
+
+    def is_waiting():
+        status = site.status()
+        offline = sum(not disk["online"] for disk in status["chunkservers"])
+        return offline == 3 and status["state"] == "degraded" and status
+
+    stack = site.stack
+    uri = stack.gateway("disk").uri
+    qemu_io(uri, *each_chunk("write", 1))
+    for machine in site.machines:
+        stack.copygate("machine", "maintenance", machine, "--for", "1h")
+    stop("node1")
+    status = wait_until(is_waiting, "copysets that wait", interval=0.3)
+    assert status["faults"] == status["expected_faults"] != []
+    assert not status["pools"][0]["sole_copies"]
+    assert "planned: node1 is in maintenance" in stack.copygate("status").stdout
+    stop("node2")
+    site.boot("node1")
+    wait_until(is_waiting, "copysets that wait", interval=0.3)
+    qemu_io(uri, *each_chunk("read", 1), *each_chunk("write", 2))
+    site.await_fault("node1 has had the only current copy")
+    stack.copygate("machine", "maintenance", "node2", "--end")
+    status = site.status()
+    assert set(status["faults"]) > set(status["expected_faults"])

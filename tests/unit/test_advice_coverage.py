@@ -106,6 +106,7 @@ TESTS = {
 """By module, function and command: a file of tests/cluster, and how the test's name begins."""
 
 NOT_RUN = {
+    "advice.steps: cluster start": "tests/systemd/test_site.py runs it",
     "advice._disks: disk replace {}": "tests/systemd/test_daily_work.py runs it",
     "advice._metadata: recover etcd": "tests/systemd/test_lost_servers.py runs it",
     "pairs.witness_fault: machine token": "it needs a server from setup, as in tests/systemd",

@@ -129,12 +129,12 @@ REASONS = {
         "it needs a copy of the cluster; test_fs_ownership.py interleaves the steps of two copies"
     ),
     "fs unmount": "the checkers end their mounts with signals, which includes the worse case",
+    "machine maintenance": "it changes no volume; test_pairs.py covers the grants that it delays",
     "mds migrate": "it works on stopped servers, and a campaign keeps its kind of store",
     "nbd upgrade": "it replaces a process and changes no stored state",
     "setup, setup check-server, setup duty, setup follow, check-disk, report unit-result, "
-    "machine report-disks, machine route": (
-        "they need machines with systemd, which only tests/systemd has"
-    ),
+    "machine report-disks, machine route, machine announce, machine hand-over, cluster start, "
+    "cluster stop": ("they need machines with systemd, which only tests/systemd has"),
     "disk add, disk remove, disk replace, machine remove, machine replace, machine reset, "
     "machine restart, machine set-address, machine token, cluster replace-secrets, "
     "machine set-second-address, "

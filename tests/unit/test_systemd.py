@@ -45,7 +45,7 @@ def test_it_is_hardened_and_its_command_exists(unit: Path) -> None:
     lines = unit.read_text().splitlines()
     is_root = unit.stem in ("copygate-attach@", "copygate-mount@", "copygate-setup")
     wanted = FOR_ROOT if is_root or unit.stem == "copygate-disk-health" else HARDENED
-    if unit.stem in (*FREQUENT, "copygate-job-failed@"):
+    if unit.stem in (*FREQUENT, "copygate-job-failed@", "copygate-planned-stop"):
         # A timer runs them again.
         wanted = [line for line in wanted if not line.startswith("Restart=")]
     if unit.stem in ("copygate-portal", "copygate-network"):
@@ -73,6 +73,7 @@ def test_it_waits_for_the_addresses_of_a_cluster(unit: Path) -> None:
 def test_every_unit_that_reaches_chunkservers_has_a_drop_in_for_rdma():
     others = {"copygate-mds", "copygate-mds-backup", "copygate-report", "copygate-backup-share"}
     others |= {"copygate-etcd", "copygate-setup", "copygate-job-failed@", "copygate-disk-health"}
+    others |= {"copygate-planned-stop"}
     others |= {"copygate-portal", "copygate-network"}
     assert set(DROP_INS) == {unit.stem for unit in DAEMONS} - others
 

@@ -58,7 +58,8 @@ struct cg_store {
 
     // What was noted, and who looks at it.
     int disk_error; // errno that retired the disk; set at once, so that nothing begins any more
-    bool quiescing; // store/suspended.c
+    uint64_t wanted_until_ns;           // see cg_store_want_leaders
+    bool quiescing;                     // store/suspended.c
     uint32_t unreadable;                // blocks, see CG_BAD_READS_MAX
     struct cg_deferred fault_work;      // store/: what waits fails
     struct cg_deferred checkpoint_work; // checkpoint/: one begins

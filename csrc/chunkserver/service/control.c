@@ -137,6 +137,7 @@ void cg_service_update_epoch(struct cg_server_request *request) {
         // one whose disk was replaced, which that does not know yet: it can answer for none.
         answer_update(&update, CG_STATUS(FAILURE_UNKNOWN));
     } else if (message->probe) {
+        cg_store_want_leaders(service->store);
         answer_update(&update, CG_STATUS(SUCCESS));
     } else {
         raise_epoch(service, &update);
@@ -170,6 +171,7 @@ void cg_service_get_leader(struct cg_server_request *request) {
         cg_service_leader(service, leader, response.leader.address);
     }
     if (response.leader.address[0] == '\0') {
+        cg_store_want_leaders(service->store);
         cg_server_reply_error(request, CURVEBS_EAGAIN, "no leader is known");
         return;
     }

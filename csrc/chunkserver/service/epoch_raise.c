@@ -83,6 +83,9 @@ static void answer_if_over(struct epoch_raise *raise) {
     uint64_t now = cg_reactor_now(raise->reactor);
     if (status == CG_STATUS(SUCCESS)) {
         status = look(raise);
+        if (status == CG_STATUS(FAILURE_UNKNOWN)) {
+            cg_store_want_leaders(raise->store);
+        }
         if (status == CG_STATUS(FAILURE_UNKNOWN) && now < raise->deadline_ns &&
             cg_timer_arm(raise->reactor, &raise->timer, now + LOOK_INTERVAL_NS) == 0) {
             return;

@@ -298,6 +298,14 @@ int cg_store_disk_error(const struct cg_store *store) {
     return store->disk_error;
 }
 
+void cg_store_want_leaders(struct cg_store *store) {
+    store->wanted_until_ns = cg_reactor_now(store->reactor) + 3 * CG_NS_PER_S / 2;
+}
+
+bool cg_store_wants_leaders(const struct cg_store *store) {
+    return cg_reactor_now(store->reactor) < store->wanted_until_ns;
+}
+
 uint32_t cg_store_bad_blocks(struct cg_store *store, uint32_t from, struct cg_bad_block *out,
                              uint32_t max) {
     uint32_t count = 0;

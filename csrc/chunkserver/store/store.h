@@ -50,6 +50,11 @@ uint64_t cg_store_logging_since(const struct cg_store *store);
 // 0, or the errno that retired the disk: from then on everything ends with DISK_FAIL.
 int cg_store_disk_error(const struct cg_store *store);
 
+// Notes that a request or an epoch waits for a leader. Whoever waits asks again, so the note lasts
+// only a moment. Without it, a replica need not outdate a peer that was shut down (decision 116).
+void cg_store_want_leaders(struct cg_store *store);
+bool cg_store_wants_leaders(const struct cg_store *store);
+
 // ---- Copysets
 
 struct cg_copyset_spec {

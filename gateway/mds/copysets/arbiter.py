@@ -64,6 +64,12 @@ class Arbiter:
         self.is_misplaced |= is_cut_off and now_ms >= self.leads_until_ms
         return not self.is_misplaced
 
+    def can_wait(self, report: cl.CopysetReport, other: int, now_ms: int) -> bool:
+        """Whether nothing needs the grant yet, and the zone of `other` has missed no write."""
+        if not report.idle or other in self._liveness.responding(now_ms):
+            return False
+        return not self._held()[self._zone(copysets.chunkserver_of(report.member_id))]
+
     def _pace(self, chunkserver: int) -> int:
         presence = self._liveness.seen.get(chunkserver)
         return presence.disk_pace if presence is not None else 0

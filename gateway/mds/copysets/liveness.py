@@ -111,13 +111,17 @@ class Liveness:
     led: dict[CopysetKey, cl.CopysetReport] = field(default_factory=dict)
     """What the last leader of each copyset said last, however long ago."""
     stored: dict[int, int] = field(default_factory=dict)
-    """By pool: the sum of the sizes in ``led``, which is its data counting one replica."""
+    """By pool: its data, counting one replica."""
     refusals: dict[str, tuple[int, str]] = field(default_factory=dict)
     """By the uuids of known disks: when a start of an outdated folder was refused, and why."""
+    waiting_ms: dict[CopysetKey, int] = field(default_factory=dict)
+    """When each idle copyset was last left without a leader (pairs.py). Transactions change it."""
     lags: Lags = field(init=False)
 
     _leading: dict[CopysetKey, int] = field(default_factory=dict)
     """The chunkservers that said what is in ``led``."""
+    _sizes: dict[CopysetKey, int] = field(default_factory=dict)
+    """The parts of ``stored``."""
     _leads: dict[int, set[CopysetKey]] = field(default_factory=dict)
     """The same by chunkserver, as far as it has not said since that it does not lead any more."""
     _waiting: Counter[int] = field(default_factory=Counter)
@@ -142,13 +146,16 @@ class Liveness:
                 if behind := self.lags.hear(key, report, known, presence.seen_ms):
                     late[key] = behind
                 self.led[key] = report
-                if grown := report.stored_bytes - (known.stored_bytes if known is not None else 0):
-                    self.stored[key[0]] = self.stored.get(key[0], 0) + grown
+                if known is None or report.stored_bytes != known.stored_bytes:
+                    self._resize(key, report.stored_bytes)
                 before = self._leading.get(key)
                 if before != chunkserver_id:
                     self._leading[key] = chunkserver_id
                     self._leads.get(before or 0, set()).discard(key)
                 leads.add(key)
+        for report in presence.reports if self.waiting_ms else ():
+            if report.idle and place_of(report) not in self.led:
+                self._resize(place_of(report), report.stored_bytes)
         presence.late, self._leads[chunkserver_id] = late, leads
         last = self.seen.get(chunkserver_id)
         silent = last.silent if last is not None else {}
@@ -158,6 +165,15 @@ class Liveness:
         presence.since_ms = last.since_ms if last is not None and steady else presence.seen_ms
         self.seen[chunkserver_id] = presence
         self._news.set()
+
+    def _resize(self, key: CopysetKey, size: int) -> None:
+        self.stored[key[0]] = self.stored.get(key[0], 0) + size - self._sizes.get(key, 0)
+        self._sizes[key] = size
+
+    def waiting(self, now_ms: int) -> frozenset[CopysetKey]:
+        """The copysets that get a leader as soon as something needs one."""
+        limit = self.leader_timeout_ms
+        return frozenset(key for key, ms in self.waiting_ms.items() if now_ms - ms < limit)
 
     def forget_term(self, key: CopysetKey) -> None:
         """An outdated replica was forced, and will lead in a lower term than the last leader."""

@@ -9,7 +9,7 @@ import logging
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
-from gateway.mds.copysets import changes, copysets, grants, pool
+from gateway.mds.copysets import changes, copysets, grants, planned_stops, pool
 from gateway.mds.copysets.arbiter import Arbiter
 from gateway.mds.copysets.grants import Grant
 from gateway.mds.copysets.liveness import Liveness, place_of
@@ -156,6 +156,10 @@ class Pairs:
             return None
         others = [copysets.chunkserver_of(m) for m in voters if m != report.member_id]
         if is_asked and case.grant.state == Grant.OPEN and others:
+            if self._waits_for(case, others[0]):
+                self._liveness.waiting_ms[place_of(report)] = case.now_ms
+                return None
+            self._liveness.waiting_ms.pop(place_of(report), None)
             if not self.arbiter.allows(report, others[0], case.now_ms):
                 return None
             self.arbiter.note_demotion(report, others[0], case.now_ms)
@@ -170,6 +174,15 @@ class Pairs:
         step = case.step(Step.DEMOTE, report.member_id)
         step.voters = 2
         return step
+
+    def _waits_for(self, case: _Case, other: int) -> bool:
+        """A replica that was stopped on purpose stays current until something needs a leader."""
+        if not self.arbiter.can_wait(case.report, other, case.now_ms):
+            return False
+        names = planned_stops.SITE, changes.server_of(self._table.servers[other])
+        stops = (one for one in planned_stops.current(case.txn, case.now_s) if not one.overdue)
+        is_planned = any(one.machine in names for one in stops)
+        return is_planned and changes.get(case.txn, case.record) is None
 
     def _returns(self, case: _Case) -> Iterator[Step]:
         """The promotions of the outdated replicas that have caught up."""

@@ -129,6 +129,14 @@ _ADMINISTER = Rule(ADMIN, audited=True)
 _OBSERVE = Rule(OBSERVERS)
 _REPORT = Rule(CHUNKSERVERS)
 
+
+def _plan_stop(request: Any) -> Rule:
+    """A machine reports its own shutdown, and starts a stopped site when it boots."""
+    is_start = request.returned and not request.machine
+    of_machine = is_start or request.kind == request.SHUTDOWN
+    return Rule(ADMIN | CHUNKSERVERS | METADATA_SERVERS if of_machine else ADMIN, audited=True)
+
+
 RULES: dict[str, dict[str, Rule | Maker]] = {
     "curve.mds.CurveFSService": {
         "GetFileInfo": _file_info,
@@ -225,6 +233,7 @@ RULES: dict[str, dict[str, Rule | Maker]] = {
         "GetConditions": lambda r: Rule(READERS, reads=tuple(r.paths)),
         "RecordJob": _io,
         "NoteBackupTarget": Rule(USERS),
+        "PlanStop": _plan_stop,
         "RecordUnit": lambda r: Rule(  # whoever can send the alerts can say that it has failed
             (OBSERVERS if (r.unit, r.host) == (ALERTS, "") else ALL_VOLUMES) | METADATA_SERVERS
         ),

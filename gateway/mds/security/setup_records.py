@@ -4,6 +4,7 @@
 import contextlib
 import json
 
+from gateway.mds.copysets import planned_stops
 from gateway.mds.security import users
 from gateway.mds.security.authority import invalid
 from gateway.mds.store import Space, Transaction, get_record, put_record
@@ -21,7 +22,8 @@ def read(txn: Transaction, request: sec.GetSetupRequest, now_s: int) -> sec.GetS
     record = _get(txn, request.name)
     if not request.with_secret:
         record.ClearField("secret")
-    return sec.GetSetupResponse(record=record, now_s=now_s)
+    site_stop = planned_stops.of_site(txn, now_s)
+    return sec.GetSetupResponse(record=record, now_s=now_s, site_stop=site_stop)
 
 
 def write(txn: Transaction, request: sec.SetSetupRequest, _now_s: int) -> sec.SetupRecord:

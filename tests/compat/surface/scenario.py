@@ -143,10 +143,12 @@ NOT_RUN = {
     "needs a token from an earlier command": ("join", "web token revoke"),
     "depends on the IO of the moment; GET /volume-load has its keys": ("top",),
     "takes the host's name; `machine list` has its keys": ("machine info",),
+    "takes the host's name; `status` has its keys": ("machine maintenance",),
     "needs smartctl and the disks of a cluster from setup": ("machine report-disks",),
     "needs a mail server": ("report mail",),
     "needs systemd": (
         *("check-disk", "report unit-result", "setup", "setup duty", "setup follow"),
+        *("cluster start", "cluster stop", "machine announce", "machine hand-over"),
         *("setup check-server", "machine route", "machine set-second-address"),
         *("disk add", "disk remove", "disk replace", "cluster replace-secrets"),
         *("machine remove", "machine replace", "machine reset", "machine restart"),

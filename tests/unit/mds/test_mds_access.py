@@ -49,6 +49,7 @@ TABLE = {
     "admin monitor": "ListPools Schedule GetMove GetSecurity ListUsers",
     "admin monitor mds": "GetTimeline",
     "admin monitor mds chunkserver": "ListDaemons",
+    "admin mds chunkserver": "PlanStop",
     "admin chunkserver": "RecordDisks",
     "admin mds gateway": "GetSetup RecordUnit",
     "mds": "SetSetup ReportNetwork",

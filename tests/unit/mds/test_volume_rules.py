@@ -129,7 +129,7 @@ UNGUARDED = {
         RegisterChunkserver Heartbeat ReclaimDone PruneDone ReportInventory ReportFileService
         Schedule Recover ForceCopyset ListLosses ApplyTopology StartScrub MoveReplica CancelChange
         TransferLeader SetPoolReplicas PoolLimits RetireChunkserver SetAttributes FollowDescriptions
-        ReportDescriptions RecordUnit RecordDisks NoteBackupTarget ReportNetwork""",
+        ReportDescriptions PlanStop RecordUnit RecordDisks NoteBackupTarget ReportNetwork""",
     "concerns identities": """
         CreateLogin RedeemLink GetLogin ListLogins RevokeLogin WebServers GetAuthority Join CheckIn
         Renew Reissue FetchAuthority GetAccess GetSecurity ListUsers ListTokens InitAuthority
