@@ -42,6 +42,16 @@ lazy from gateway.setup.old_servers import plan
 @click.option("--smtp-tls", type=click.Choice(list(PORTS)), help="As for `report mail`.")
 @click.option("--smtp-user", metavar="NAME", help="Log in to the mail server as this user.")
 @click.option("--smtp-password-file", type=FILE, help="File with that user's password.")
+@click.option(
+    "--alert-url", "alert_urls", metavar="URL|none", multiple=True,
+    help="Send alerts to this URL of the Apprise library, such as a Teams workflow. Repeat the "
+    "option for up to 8 services. They replace the former URLs; `none` removes those.",
+)  # fmt: skip
+@click.option(
+    "--alert-url-file", type=FILE,
+    help="The same from a file with one URL on each line, which keeps them out of the shell's "
+    "history.",
+)  # fmt: skip
 @shared.mount_check_option
 @shared.yes_option
 @shared.dry_run_option
@@ -60,10 +70,11 @@ def setup(
     yes: bool,
     dry_run: bool,
     witness: bool = False,
+    alert_urls: tuple[str, ...] = (),
     second_address: str | None = None,
     **mail: Any,
 ) -> None:
-    """Create or join a cluster, or set its backups and mail.
+    """Create or join a cluster, or set its backups and alerts.
 
     Run this as root on each machine. It writes the configuration, starts the services, and says
     which failures the cluster survives. With the third machine, all data gets three replicas, or
@@ -84,13 +95,19 @@ def setup(
         raise click.UsageError("--witness needs --join, and takes no --disk")
     if join and adopt:
         raise click.UsageError("give only one of --join and --adopt")
+    if alert_urls and mail["alert_url_file"]:
+        raise click.UsageError("give only one of --alert-url and --alert-url-file")
+    if any(not url.strip() or url.strip().startswith("#") for url in alert_urls):
+        raise click.UsageError("--alert-url needs a URL, or `none`")
+    settings = _settings(mail, backup_target, no_encryption=no_encryption)
     request = Request(
         disks=shared.resolved(disks),
         address=address,
         join=join,
         adopt=adopt,
         check_mounts=not no_mount_check,
-        settings=_settings(mail, backup_target, no_encryption=no_encryption),
+        settings={"report": {}} | settings if alert_urls else settings,
+        alert_urls=() if alert_urls == ("none",) else alert_urls or None,
         witness=witness,
         second_address=second_address,
     )

@@ -41,6 +41,7 @@ from gateway.errors import (
 from gateway.health import health
 from gateway.proto.pools_pb2 import SetPoolReplicasRequest
 from gateway.report import mailing, smtp
+from gateway.report.urls import AlertUrl
 from gateway.rpc.endpoint import parse_endpoint
 from gateway.rpc.sockets import accepts
 from gateway.security import identity
@@ -357,21 +358,17 @@ class Actions:
             )
         return done.returncode == 0
 
-    def try_report(self, values: Mapping[str, Any]) -> None:
-        if missing := [key for key in ("to", "from", "smtp") if key not in values]:
+    def try_mail(self, values: Mapping[str, Any]) -> None:
+        if missing := [key for key in smtp.REQUIRED if key not in values]:
             options = {"to": "--mail-to", "from": "--mail-from", "smtp": "--smtp"}
             raise InvalidArgumentError(f"mail also needs {options[missing[0]]}")
-        to = values["to"] if isinstance(values["to"], str) else ",".join(values["to"])
-        server = smtp.Smtp.configure(
-            values["smtp"],
-            values["from"],
-            tls=values.get("smtp_tls"),
-            ca_file=values.get("smtp_ca"),
-            user=values.get("smtp_user"),
-            password_file=values.get("smtp_password_file"),
-        )
         with session("machine") as mds:
-            mailing.mail_test(mds, server, smtp.parse_addresses(to, "to"))
+            mailing.mail_test(mds, *smtp.from_settings(values))
+
+    def try_urls(self, urls: Sequence[AlertUrl]) -> None:
+        require_release("0.8.0", "URLs for alerts")
+        with session("machine") as mds:
+            mailing.mail_test(mds, None, (), urls)
 
 
 def require_release(version: str, feature: str) -> None:

@@ -4,19 +4,21 @@
 import contextlib
 import hashlib
 import logging
+import socket
 import zlib
 from collections.abc import Sequence
+from itertools import chain
 from pathlib import Path
 
+from gateway import filestat
 from gateway.base.session import Session
 from gateway.errors import CopygateError
 from gateway.proto import security_pb2 as sec
 from gateway.report.ledger import STATE_FILE
 from gateway.rpc.endpoint import Endpoint
-from gateway.rpc.sockets import accepts
 from gateway.security.identity import replace_file
-from gateway.setup import state
-from gateway.setup.model import MDS_PORT
+from gateway.setup import site_units, state
+from gateway.setup.model import ETCD_PORT, MDS_PORT
 
 log = logging.getLogger("gateway.setup")
 
@@ -25,9 +27,27 @@ PROBE_S = 3.0
 
 
 def is_on_duty(own: str, servers: Sequence[str]) -> bool:
-    """That is the first server whose MDS runs. It needs no quorum, so it can report an outage."""
-    running = (one for one in servers if accepts(Endpoint(one, MDS_PORT).grpc_beside, PROBE_S))
-    return next(running, own) == own
+    """That is the first server whose MDS runs. It needs no quorum, so it can report an outage.
+
+    Without any MDS, it is the first whose etcd runs, and then the first that answers at all. Nobody
+    is on duty while the machines of a stopped site are being turned off.
+    """
+    running = (one for one in servers if _probe(Endpoint(one, MDS_PORT).grpc_beside))
+    if (first := next(running, None)) is not None or filestat.exists(site_units.STOPPED):
+        return first == own
+    members = {one: _probe(Endpoint(one, ETCD_PORT)) for one in servers}
+    running = (one for one in servers if members[one])
+    answering = (one for one in servers if members[one] is not None)
+    return next(chain(running, answering), own) == own
+
+
+def _probe(endpoint: Endpoint) -> bool | None:
+    """Whether the port accepts a connection. None if its machine does not answer."""
+    try:
+        socket.create_connection((endpoint.host, endpoint.port), PROBE_S).close()
+    except OSError as error:
+        return False if isinstance(error, ConnectionRefusedError) else None
+    return True
 
 
 def exchange_mail_state(mds: Session, directory: Path = MAIL) -> None:

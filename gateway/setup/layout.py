@@ -33,11 +33,12 @@ DROP_IN = "50-setup.conf"
 GIVEN_UP = 77
 """The exit status of `setup check-server`."""
 UP_GATEWAY = f"{DATA}/gateway-name"
-S3_ENV = "backup.env"
+S3_ENV, ALERT_URLS = "backup.env", "alert-urls"
 SHARED = {
     ("backup", "key_file"): "backup.key",
     ("report", "smtp_password_file"): "smtp-password",
     ("report", "smtp_ca"): "smtp-ca.pem",
+    ("report", "alert_url_file"): ALERT_URLS,
 }
 """The keys that name a file, and the name of its copy in /etc/copygate/shared on each server."""
 NOT_SHARED = {"metrics_file", "state_dir", *(key for _, key in SHARED)}
@@ -182,7 +183,7 @@ def _of_jobs(server: Server, cluster: Cluster, command: str) -> dict[str, str]:
     shared = cluster.secrets
     names = {S3_ENV, *SHARED.values()} & shared.files.keys()
     wanted = {f"{ETC}/shared/{name}": shared.files[name] for name in sorted(names)}
-    servers = ",".join(one.address for one in cluster.metadata_servers)
+    servers = ",".join(one.address for one in sorted(cluster.servers, key=lambda s: s.is_witness))
     duty = with_command(
         f"/opt/copygate/bin/copygate setup duty {server.address} {servers}", Path(command)
     )

@@ -274,6 +274,8 @@ class Request:
     check_mounts: bool = True
     settings: Tables = field(default_factory=dict)
     """New keys of [backup] and [report]."""
+    alert_urls: tuple[str, ...] | None = field(default=None, repr=False)
+    """They replace those of the file that [report] names."""
     rebuild: bool = False
     backups: tuple[str, ...] = ()
     repairs: bool = field(default=True, compare=False)

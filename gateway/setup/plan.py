@@ -4,10 +4,13 @@
 A step is planned because its result is absent, so the same function starts, resumes and repeats.
 """
 
+from collections.abc import Mapping
 from dataclasses import replace
 from itertools import count
+from typing import Any
 
 from gateway.errors import AccessError, BusyError, InvalidArgumentError, UnavailableError
+from gateway.report import smtp, urls
 from gateway.setup import checks, kept_disks, layout, witness
 from gateway.setup.actions import Actions
 from gateway.setup.draft import Draft, unreachable
@@ -29,6 +32,7 @@ from gateway.setup.second_address import plan as second_address
 from gateway.setup.step import Step
 
 _SELECTION = ("volumes", "groups", "all_volumes")
+_MAIL_FILES = {layout.SHARED["report", key] for key in ("smtp_password_file", "smtp_ca")}
 _MACHINE_ROLES = ("chunkserver", "gateway")
 
 
@@ -102,6 +106,8 @@ class _Planner(Draft):
         second_address.start_or_stop(self)  # before the copies
         if self.machine.is_witness:
             self._pair()
+            if "report" in self.cluster.secrets.settings:  # for when both data machines are down
+                self.start(layout.TIMERS["report"])
         else:
             if self.server is not None and not self.cluster.rebuilding:
                 self._start_services()
@@ -204,24 +210,53 @@ class _Planner(Draft):
         for table, changes in requested.items():
             values = {**facts.config.get(table, {}), **changes}
             if table == "backup":
-                if values["target"].startswith("/"):
-                    checks.check_target(values["target"], facts.places[values["target"]])
-                if not any(values.get(key) for key in _SELECTION):
-                    values["all_volumes"] = True
-                if (variables := facts.files.get(f"{layout.ETC}/{layout.S3_ENV}")) is not None:
-                    files[layout.S3_ENV] = variables
+                self._complete_backup(values, files)
             for (owner, key), name in layout.SHARED.items():
                 if owner == table:
                     files.pop(name, None)
                     files |= {name: facts.files[values[key]]} if key in values else {}
             settings[table] = {k: v for k, v in values.items() if k not in layout.NOT_SHARED}
-            if settings[table] != old.settings.get(table) or files != old.files:
-                text = "check the backup target" if table == "backup" else "send a test mail"
-                self.add(
-                    text, Actions.try_backup if table == "backup" else Actions.try_report, values
-                )
+            if table == "report":
+                self._try_alerts(values, settings[table], files)
+            elif settings[table] != old.settings.get(table) or files != old.files:
+                self.add("check the backup target", Actions.try_backup, values)
         if (new := replace(old, settings=settings, files=files)) != old:
             self.store("share the settings with all servers", replace(self.cluster, secrets=new))
+
+    def _complete_backup(self, values: dict[str, Any], files: dict[str, str]) -> None:
+        facts = self.facts
+        if values["target"].startswith("/"):
+            checks.check_target(values["target"], facts.places[values["target"]])
+        if not any(values.get(key) for key in _SELECTION):
+            values["all_volumes"] = True
+        if (variables := facts.files.get(f"{layout.ETC}/{layout.S3_ENV}")) is not None:
+            files[layout.S3_ENV] = variables
+
+    def _try_alerts(
+        self, values: dict[str, Any], table: Mapping[str, Any], files: dict[str, str]
+    ) -> None:
+        """Puts the request's URLs into `files`. A test of only what has changed lets a dead service
+        be replaced."""
+        old, name = self.cluster.secrets, layout.ALERT_URLS
+        if self._request.alert_urls is not None:
+            files[name] = "".join(f"{url}\n" for url in self._request.alert_urls)
+        if not (found := urls.parse_urls(files.get(name, ""))):
+            files.pop(name, None)
+        has_mail = any(key in values for key in smtp.REQUIRED)
+        if not (has_mail or found):
+            raise InvalidArgumentError(
+                "alerts would reach nobody", hint="give --mail-to or another --alert-url"
+            )
+        changed = {key for key, _ in files.items() ^ old.files.items()}
+        if has_mail and (table != old.settings.get("report") or changed & _MAIL_FILES):
+            self.add("send a test mail", Actions.try_mail, values)
+        if found and name in changed:
+            text = f"send a test to {', '.join(url.name for url in found)}"
+            self.add(
+                text + ", in place of the former URLs" * (name in old.files),
+                Actions.try_urls,
+                found,
+            )
 
     def _start_server(self, server: Server) -> None:
         facts, machine, cluster = self.facts, self.machine, self.cluster

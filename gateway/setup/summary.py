@@ -98,6 +98,7 @@ def describe(cluster: Cluster, status: Status | None) -> list[str]:
         lines.append("To back up every night: copygate setup --backup-target DIRECTORY|s3://BUCKET")
     if "report" not in cluster.secrets.settings and cluster.secrets.etcd_key:
         lines.append("For alerts: copygate setup --mail-to ADDRESS --mail-from ADDRESS --smtp HOST")
+        lines.append("For alerts in Teams or on a phone: copygate setup --alert-url URL")
     return lines
 
 
