@@ -9,12 +9,13 @@ from gateway import cancellation
 from gateway.api.export_state import is_running
 from gateway.base.progress import NoticeCallback
 from gateway.base.session import Session
+from gateway.client._requests import logins_request
 from gateway.errors import BusyError, ConfigError, DeadlineError
 from gateway.health import health, outages, pairs, planned
 from gateway.health.status import Status
 from gateway.health.switch_off import listed
 from gateway.proto.conditions_pb2 import PlannedStop
-from gateway.proto.export_pb2 import GatewayReport, ListExportsRequest
+from gateway.proto.export_pb2 import ListExportsRequest, ListExportsResponse
 from gateway.setup import state
 from gateway.setup.systemd import START_S
 
@@ -89,13 +90,30 @@ def _check(status: Status, users: tuple[str, ...]) -> None:
         )
 
 
-def _gateways(session: Session) -> Iterator[GatewayReport]:
-    return filter(is_running, session.call(ListExportsRequest()).gateways)
+def _fresh_listing(session: Session) -> ListExportsResponse:
+    """The gateways report once more, so that no recent login is missed."""
+    began_s = time.monotonic()
+    while True:
+        elapsed_s = time.monotonic() - began_s
+        listing: ListExportsResponse = session.call(ListExportsRequest(refresh=True))
+        ages_ms = (one.heard_ms_ago for one in filter(is_running, listing.gateways))
+        if max(ages_ms, default=-1) < 1000 * elapsed_s:
+            return listing
+        cancellation.sleep(0.5)
 
 
 def _users(session: Session, status: Status) -> Iterator[str]:
-    logins = (s for g in _gateways(session) for t in g.targets for s in t.logins.sessions)
-    yield from sorted({f"{one.initiator} (iSCSI)" for one in logins})
+    listing = _fresh_listing(session)
+    gateways = filter(is_running, listing.gateways)
+    used = {target.iqn for one in gateways for target in one.targets if target.recent_hosts}
+    hosts: set[str] = set()
+    for record in (one.record for one in listing.exports if one.record.iqn in used):
+        reports = filter(is_running, session.call(logins_request(record.luns[0].volume)).gateways)
+        hosts |= {s.initiator for one in reports for t in one.targets for s in t.logins.sessions}
+    yield from (f"{one} (iSCSI)" for one in sorted(hosts))
+    known = {lun.volume for one in listing.exports for lun in one.record.luns}
+    hidden = {one.volume for one in status.sessions if one.program == "tgtd"} - known
+    yield from (f"any host of {one}, which another owner exports" for one in sorted(hidden))
     # The mounts stand for the sessions on the volumes of file systems.
     others = (s for s in status.sessions if not s.volume.startswith("/filesystems/"))
     yield from sorted({f"{s.process}, with {s.volume}" for s in others if s.program != "tgtd"})
@@ -104,7 +122,8 @@ def _users(session: Session, status: Status) -> Iterator[str]:
 
 
 def _front_ends(session: Session, status: Status) -> list[str]:
-    names = [f"iSCSI gateway {one.gateway}" for one in _gateways(session)]
+    gateways = filter(is_running, session.call(ListExportsRequest()).gateways)
+    names = [f"iSCSI gateway {one.gateway}" for one in gateways]
     services = (one for one in status.file_services if one.state in ("leads", "standby"))
     return [*names, *(f"the file metadata service at {one.address}" for one in services)]
 

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Two data machines and a witness are shut down, rebooted and cut off, and alert only when due."""
 
+import subprocess
 import time
 from itertools import permutations
 
@@ -62,10 +63,10 @@ def test_site_is_stopped_and_started_by_the_command_and_by_a_boot(network):
     with network:
         (one, two, witness), url = set_up(network)
         use(network, url, "write", 7)
-        network.shell(f"timeout 15 qemu-io -f raw -c 'sleep 14000' {url} >/dev/null 2>&1 &")
-        wait_until(lambda: "linux-kvm" in one.run("copygate iscsi sessions csv").stdout)
-        assert "(iSCSI)" in two.refusal("cluster stop")
-        wait_until(lambda: "linux-kvm" not in one.run("copygate iscsi sessions csv").stdout)
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+        with subprocess.Popen([*network.enter, "qemu-io", "-f", "raw", url], **pipes) as host:
+            assert host.stdout.read(8) == b"qemu-io>"
+            assert "org.linux-kvm" in two.refusal("cluster stop")
 
         for _ in range(2):
             assert two.copygate("cluster stop")["warnings"] == []

@@ -19,7 +19,7 @@ _FIELDS = frozenset(
     {
         *("owner", "fileLength", "newSize", "newOwner", "newFileName", "others", "seq", "source"),
         *("forceDelete", "withSnapshots", "poolset", "pool", "numbered", "watches", "iqn"),
-        "permanent",
+        *("permanent", "machine", "duration_s", "returned"),
         *("chunkserver_id", "chunkserver_ids", "logical_pool_id", "copyset_id", "target", "uuid"),
         *("cancel", "forget", "paused", "copy_rate", "spread_leaders", "replicas", "incomplete"),
         *("name", "id", "roles", "scope", "grant", "revoke", "disabled", "hosts", "graceful"),
