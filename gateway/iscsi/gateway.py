@@ -170,8 +170,14 @@ class Gateway:
         states = target.reported_states() if target else {}
         kept_out = target.kept_out() if target else {}
         sessions: list[dict[str, Any]] | None = None
+        accounts: dict[int, dict[str, Any]] = {}  # apart, as 0.7.0 takes no other key in a session
         if target is not None:
             try:
+                connections = await target.sessions()
+                accounts = {
+                    one.session: {"chap_user": one.chap_user, "chap_outdated": one.chap_outdated}
+                    for one in connections
+                }
                 sessions = [
                     {
                         "session": connection.session,
@@ -179,7 +185,7 @@ class Gateway:
                         "initiator": connection.initiator,
                         "address": connection.address,
                     }
-                    for connection in await target.sessions()
+                    for connection in connections
                 ]
             except CopygateError as error:
                 reason = reason or str(error)
@@ -199,6 +205,7 @@ class Gateway:
                 for lun in record.luns
             ],
             "sessions": sessions,
+            "accounts": accounts,
             "refused": list(target.refused) if target else [],
             "restarts": target.restarts if target else 0,
             "pid": target.pid if target else None,

@@ -86,8 +86,9 @@ def test_account_in_use_is_withdrawn_only_by_force(stack, iscsi, exports, portal
 
         expected = [(HOST1, "alice", True), (HOST2, "bob", False)]
         wait_until(lambda: sessions() == expected, "the accounts of the sessions")
-        shown = iscsi.command("sessions", "a").stdout
-        assert "bob" in shown and f"has changed: {HOST1}" in shown
+        for words in (["sessions", "a"], ["sessions"]):
+            shown = iscsi.command(*words).stdout
+            assert "bob" in shown and f"has changed: {HOST1}" in shown
     assert admitted(portal, ALICE, BOB, CAROL, None) == [BOB]
     assert admitted(portal, ("alice", REPLACEMENT), ("bob", REPLACEMENT)) == [
         ("alice", REPLACEMENT)
