@@ -70,6 +70,11 @@ def logins_request(path: str) -> ListExportsRequest:
     return ListExportsRequest(logins_of=path)
 
 
+def refresh_request() -> ListExportsRequest:
+    """Lists the exports, and has the gateways report again."""
+    return ListExportsRequest(refresh=True)
+
+
 async def get_former_export(
     mds: MdsClient, path: str, *, as_before: bool = False
 ) -> ExportRecord | None:

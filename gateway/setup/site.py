@@ -9,7 +9,7 @@ from gateway import cancellation
 from gateway.api.export_state import is_running
 from gateway.base.progress import NoticeCallback
 from gateway.base.session import Session
-from gateway.client._requests import logins_request
+from gateway.client._requests import logins_request, refresh_request
 from gateway.errors import BusyError, ConfigError, DeadlineError
 from gateway.health import health, outages, pairs, planned
 from gateway.health.status import Status
@@ -95,7 +95,7 @@ def _fresh_listing(session: Session) -> ListExportsResponse:
     began_s = time.monotonic()
     while True:
         elapsed_s = time.monotonic() - began_s
-        listing: ListExportsResponse = session.call(ListExportsRequest(refresh=True))
+        listing: ListExportsResponse = session.call(refresh_request())
         ages_ms = (one.heard_ms_ago for one in filter(is_running, listing.gateways))
         if max(ages_ms, default=-1) < 1000 * elapsed_s:
             return listing

@@ -21,7 +21,7 @@ def test_floating_address_is_not_the_machines_own(monkeypatch, tmp_path, own, ot
 
     folder = files.folder_of(control.SERVICE)
     folder.mkdir()
-    instance = keepalived.Instance(ip_address(other), "eth0", ip_address(own), ())
+    instance = keepalived.Instance(ip_address(other), "eth0", 2, ip_address(own), ())
     (folder / files.CONFIG).write_text(keepalived.configuration({instance}, folder))
     assert addresses.own() == [own]
     assert (addresses.is_usable(own), addresses.is_usable(other)) == (True, False)

@@ -3,7 +3,6 @@
 
 import errno
 from ipaddress import ip_interface
-from types import SimpleNamespace
 from unittest.mock import Mock
 
 from gateway.iscsi.vrrp import service
@@ -18,10 +17,10 @@ def test_failed_check_of_one_address_does_not_affect_another(tmp_path, monkeypat
         requests.append(request)
         return {"offers": offers}
 
-    link = SimpleNamespace(name="eth0", address=own)
+    link = service.network.Link(1, "lo", own, is_tentative=False)
     monkeypatch.setattr(service.control, "ask", ask)
     monkeypatch.setattr(service.keepalived, "find", lambda: "keepalived")
-    monkeypatch.setattr(service, "Keepalived", lambda _: Mock(problem=""))
+    monkeypatch.setattr(service, "Keepalived", lambda _: Mock(problem=lambda _: "", held=set))
     monkeypatch.setattr(service.network, "links", lambda: {own.ip: link})
     monkeypatch.setattr(service.network, "solicit", Mock(side_effect=OSError(errno.ENETDOWN, "x")))
     portal = service.Service(tmp_path, tmp_path)
