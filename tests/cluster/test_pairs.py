@@ -147,16 +147,16 @@ def test_machine_that_was_stopped_on_purpose_stays_current_until_io_needs_the_ot
     qemu_io(uri, *each_chunk("write", 1))
     for machine in site.machines:
         stack.copygate("machine", "maintenance", machine, "--for", "1h")
-    stop("node1")
+    stop("node2")  # the arbiter prefers the other, which would get the grants at once
     status = wait_until(is_waiting, "copysets that wait", interval=0.3)
     assert status["faults"] == status["expected_faults"] != []
     assert not status["pools"][0]["sole_copies"]
-    assert "planned: node1 is in maintenance" in stack.copygate("status").stdout
-    stop("node2")
-    site.boot("node1")
+    assert "planned: node2 is in maintenance" in stack.copygate("status").stdout
+    stop("node1")
+    site.boot("node2")
     wait_until(is_waiting, "copysets that wait", interval=0.3)
     qemu_io(uri, *each_chunk("read", 1), *each_chunk("write", 2))
-    site.await_fault("node1 has had the only current copy")
-    stack.copygate("machine", "maintenance", "node2", "--end")
+    site.await_fault("node2 has had the only current copy")
+    stack.copygate("machine", "maintenance", "node1", "--end")
     status = site.status()
     assert set(status["faults"]) > set(status["expected_faults"])

@@ -66,7 +66,9 @@ class Arbiter:
 
     def can_wait(self, report: cl.CopysetReport, other: int, now_ms: int) -> bool:
         """Whether nothing needs the grant yet, and the zone of `other` has missed no write."""
-        if not report.idle or other in self._liveness.responding(now_ms):
+        presence = self._liveness.seen.get(other)
+        still_runs = presence is not None and now_ms - presence.seen_ms < report.asking_ms
+        if not report.idle or still_runs:
             return False
         return not self._held()[self._zone(copysets.chunkserver_of(report.member_id))]
 
