@@ -8,6 +8,7 @@ from support.process import says
 from support.stack import REGISTERED, Stack
 from support.tools import run
 from support.waiting import wait_until
+from support.web import Web
 from support.writer import Writer
 
 pytestmark = pytest.mark.timeout(300)
@@ -152,6 +153,9 @@ def test_machine_that_was_stopped_on_purpose_stays_current_until_io_needs_the_ot
     assert status["faults"] == status["expected_faults"] != []
     assert not status["pools"][0]["sole_copies"]
     assert "planned: node2 is in maintenance" in stack.copygate("status").stdout
+    with Web(stack) as web:
+        page = web.api().get("/").text
+    assert "node2 is in maintenance" in page and ">expected<" in page and ">fault<" not in page
     stop("node1")
     site.boot("node2")
     wait_until(is_waiting, "copysets that wait", interval=0.3)

@@ -210,6 +210,13 @@ def test_problem_with_two_sources_fires_one_alert(tmp_path: Path) -> None:
     alerts(WELL | late | lost, ["CopygateBackupLate", "CopygateVolumeNotServed"], tmp_path)
 
 
+def test_planned_work_silences_absence_but_not_damage(tmp_path: Path) -> None:
+    series = WELL | {"copygate_mds_planned_work": "1x60"}
+    for name in ("Unhealthy", "Degraded", "Down", "MetadataDamaged"):
+        series |= CASES[f"Copygate{name}"]
+    alerts(series, ["CopygateMetadataDamaged"], tmp_path)
+
+
 def test_no_alert_without_scheduled_backups(tmp_path: Path) -> None:
     alerts({name: values for name, values in WELL.items() if JOB not in name}, [], tmp_path)
 
