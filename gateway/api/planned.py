@@ -7,7 +7,7 @@ from gateway import cancellation
 from gateway.api import machines
 from gateway.api.export_state import is_running
 from gateway.base.session import Session
-from gateway.errors import NotFoundError
+from gateway.errors import NotFoundError, UnavailableError
 from gateway.health import health, paths, planned
 from gateway.health.status import PlannedStop
 from gateway.proto import conditions_pb2 as co
@@ -15,6 +15,8 @@ from gateway.proto.export_pb2 import ListExportsRequest
 from gateway.rpc import resolve
 from gateway.rpc.endpoint import host_of
 
+START_S = 1800
+"""After that, the record of the shutdown has expired."""
 HAND_OVER_S = 12
 """A standby gateway activates a LUN after two checks, which are 3 s apart."""
 
@@ -35,7 +37,18 @@ def maintain(session: Session, name: str, seconds: int | None) -> PlannedStop | 
 
 
 def announce(session: Session, *, returned: bool) -> None:
-    """Reports this machine's shutdown or start."""
+    """Reports this machine's shutdown or start. A start waits for an MDS, which may boot later."""
+    deadline = time.monotonic() + START_S * returned
+    while True:
+        try:
+            return _announce(session, returned=returned)
+        except NotFoundError, UnavailableError:
+            if time.monotonic() >= deadline:
+                raise
+        cancellation.sleep(5)
+
+
+def _announce(session: Session, *, returned: bool) -> None:
     status = health.describe(session.status(), "", {})
     named = [(one.server, one.address) for one in status.chunkservers if one.address]
     named += [(one.witness or _host(one.address), one.address) for one in status.etcd]

@@ -45,7 +45,7 @@ lazy from gateway.setup.old_servers import plan
 @click.option(
     "--alert-url", "alert_urls", metavar="URL|none", multiple=True,
     help="Send alerts to this URL of the Apprise library, such as a Teams workflow. Repeat the "
-    "option for up to 8 services. They replace the former URLs; `none` removes those.",
+    "option for up to 8 services. They replace the former URLs; `none` leaves only the mail.",
 )  # fmt: skip
 @click.option(
     "--alert-url-file", type=FILE,

@@ -27,7 +27,13 @@ def stop(app: App, seconds: int, force: bool) -> None:
 
     After an interruption, repeat the command, or start the cluster. See `copygate manual shutdown`.
     """
-    done = site.stop(app, seconds, force=force, notice=app.note)
+    try:
+        done = site.stop(app, seconds, force=force, notice=app.note)
+    except KeyboardInterrupt:
+        app.note(
+            "the services that have stopped stay so; to undo that, run: copygate cluster start"
+        )
+        raise
     lines = [f"cut off: {one}" for one in done.disconnected]
     lines += [f"warning: {one}" for one in done.warnings]
     lines.append("The cluster is stopped, and its machines can be turned off.")

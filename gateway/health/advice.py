@@ -30,7 +30,7 @@ def severity(status: Status) -> str:
         return "unavailable"
     if _etcd_refuses(status) or any(pool.unwritable for pool in status.pools):
         return "unavailable"
-    if status.mds_unreachable or faults.cuts_off(servers):
+    if status.mds_unreachable or faults.cuts_off(servers) or planned.is_site_stopped(status):
         return "unavailable"
     full = status.metadata_full or status.copysets.full or is_ceph_full
     return "full" if full else "degraded"
@@ -52,7 +52,7 @@ def headline(status: Status) -> str:
             waiting = status.unserved_file_services
             some = "some " * any(s.needed and s.name not in waiting for s in status.file_services)
             return f"DEGRADED: IO to volumes continues, but {some}file systems are not served"
-        case "degraded" if status.ready and not status.is_as_planned:
+        case "degraded" if status.ready:
             what = "volumes" if any(faults.of_volumes(status)) else "file systems"
             what = "network links" if any(faults.of_network(status)) else what
             return f"DEGRADED: the servers work, but some {what} need attention"

@@ -7,11 +7,12 @@ Lists, the status, the metrics and the web page all show the result of `assess`.
 import re
 import shlex
 from collections.abc import Iterator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from typing import Literal
 
 from gateway import held
+from gateway.base.results import NOT_IN_JSON
 from gateway.health.paths import ACTIVE, DOWN, REPORTS, SHARES, STANDBY, STRANDS
 from gateway.proto.conditions_pb2 import JobRecord, LunFacts, VolumeFacts
 from gateway.unfinished import LAZY_RESTORE, RECOVERY, REPLICATION
@@ -57,6 +58,8 @@ class VolumeProblem:
     what: str
     hint: str
     serious: bool
+    gateways: tuple[str, ...] = field(default=(), repr=False, metadata=NOT_IN_JSON)
+    """For no_standby: those whose paths are down."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -304,7 +307,8 @@ def _of_lost_paths(lun: LunFacts, lost: str) -> VolumeProblem:
     left = [path.gateway for path in lun.paths if path.state != DOWN]
     if len(left) == 1 < len(lun.paths):
         what = f"{export} has lost its last standby, and would stop with {left[0]}: {lost}"
-        return VolumeProblem(NO_STANDBY, what, hint, serious=True)
+        down = tuple(path.gateway for path in lun.paths if path.state == DOWN)
+        return VolumeProblem(NO_STANDBY, what, hint, serious=True, gateways=down)
     return VolumeProblem("path_lost", f"{export} has lost a path: {lost}", hint, serious=False)
 
 

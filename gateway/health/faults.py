@@ -127,6 +127,8 @@ def of_cluster(status: Status) -> list[Problem]:
     needed = [server for server in status.chunkservers if server.needed]
     down = outages.find(status)
     found = [*_metadata(status, outages.services_of(down)), *of_pools(status), *silent(status)]
+    if planned.is_site_stopped(status):
+        found.append(Problem("the cluster is stopped"))
     found += of_connections(status)
     for server in needed:
         found += of_disk(server)

@@ -7,10 +7,11 @@ from gateway.health.status import PlannedStop, Status
 from gateway.proto import conditions_pb2 as co
 from gateway.rpc.endpoint import host_of
 
-_OF_REDUNDANCY = ("copysets have a missing", "grants of ", "replicas of ", "volume: no_standby")
+_OF_REDUNDANCY = ("copysets have a missing", "grants of ", "replicas of ")
 """The beginnings of keys that name no machine. Any other cause has a fault of its own."""
 _OF_SITE = (
     *("copysets serve no IO", "sole copy of ", "zones", "placement", "volume: not_served "),
+    *("the cluster is stopped", "volume: no_standby", "network: "),
     *("file service", "the health of the file systems"),
 )
 _KINDS = {co.PlannedStop.SHUTDOWN: "shutdown", co.PlannedStop.MAINTENANCE: "maintenance"}
@@ -56,8 +57,11 @@ def explains(status: Status, key: str) -> bool:
     if key.startswith(_OF_REDUNDANCY) or (is_site and key.startswith(_OF_SITE)):
         return True
     names = {name for one in stops for name in (one.machine, *one.hosts)}
+    if key == "volume: no_standby":
+        problems = (one for v in status.volume_conditions for one in v.condition.problems)
+        return names.issuperset(name for one in problems for name in one.gateways)
     if key.startswith("network: "):
-        return is_site or not names.isdisjoint(key.removeprefix("network: ").split(" and "))
+        return not names.isdisjoint(key.removeprefix("network: ").split(" and "))
     for pool in status.pools:
         for one in pool.sole_copies:
             if key == pairs.sole_copy_key(pool, one):

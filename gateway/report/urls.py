@@ -39,7 +39,7 @@ class AlertUrl:
             raise ConfigError(
                 f"Apprise does not accept {self.name}",
                 hint="compare it with the service's page at https://appriseit.com/services/; a "
-                "plain webhook is jsons://HOST/PATH",
+                "plain webhook is jsons://HOST/PATH, and a password must be percent-encoded",
             )
         result = apprise.Apprise(service).notify(
             as_lines(document),

@@ -158,6 +158,8 @@ def _files() -> dict[str, str]:
 
 
 def _shared_file(path: Path, key: str) -> str:
+    if key == "alert_url_file":
+        return read_text(path, "the file of alert URLs")
     try:
         return path.read_bytes().decode()
     except UnicodeDecodeError:

@@ -87,6 +87,14 @@ def test_site_is_stopped_and_started_by_the_command_and_by_a_boot(network):
             boot(two if survivor is one else one)
             survivor.await_health()
 
+        for machine in (witness, one, two):
+            machine.shut_down()
+        boot(witness)
+        time.sleep(20)  # its first notice reaches nobody
+        boot(one, two)
+        one.await_health()
+        wait_until(lambda: not one.status()["planned"], "the end of all stops", interval=1)
+
 
 def run_timers(*machines):
     each(machines, lambda machine: machine.run("systemctl start copygate-report", check=False))
@@ -100,6 +108,8 @@ def test_only_unplanned_outages_alert_and_only_once(network):
             assert "json" in one.refusal(f"setup --alert-url json://{HOST}:9/{SECRET}")
             assert SECRET not in str(one.copygate(f"setup --alert-url '{hook.url}'"))
             assert hook.posts.pop()["title"] == "Copygate: test"
+            one.run("cat >/root/urls", f"\ufeff{hook.url}\r\n")
+            assert not one.copygate("setup --alert-url-file /root/urls")["changed"]
             assert "nobody" in one.refusal("setup --alert-url none")
             enabled = "systemctl is-enabled copygate-report.timer"
             wait_until(lambda: two.succeeds(enabled) and witness.succeeds(enabled), interval=1)

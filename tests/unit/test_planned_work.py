@@ -3,13 +3,16 @@
 
 import socket
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
-from gateway.proto.conditions_pb2 import PlannedStop
+from gateway.proto.conditions_pb2 import PlannedStop, VolumeFacts
 from support.memory_store import MemoryStore
 from support.surveys import survey
 
-from gateway.health import advice, faults, planned
+from gateway.api import planned as api
+from gateway.errors import UnavailableError
+from gateway.health import advice, condition, faults, planned
 from gateway.health.status import CopysetCounts
 from gateway.mds.copysets import planned_stops
 from gateway.mds.copysets.planned_stops import REBOOT_S
@@ -41,7 +44,28 @@ def test_shutdown_ends_with_its_time_or_when_the_clock_is_set_back():
     assert [len(records.at(s)) for s in (-3600, 0, REBOOT_S - 1, REBOOT_S)] == [0, 1, 1, 0]
 
 
-def test_reboot_neither_shortens_nor_ends_a_maintenance():
+def test_witness_returns_under_its_address():
+    records = Records()
+    records.tell(SHUTDOWN, machine="node3", hosts=["10.0.0.3"])
+    records.tell(SHUTDOWN, 60, machine="10.0.0.3", hosts=["10.0.0.3"], returned=True)
+    assert [(one.machine, one.returned) for one in records.at(60)] == [("node3", True)]
+
+
+def test_start_is_reported_as_soon_as_an_mds_answers(monkeypatch):
+    attempt = Mock(side_effect=[UnavailableError("down"), None, UnavailableError("down")])
+    monkeypatch.setattr(api, "_announce", attempt)
+    monkeypatch.setattr(api.cancellation, "sleep", lambda _: None)
+    api.announce(None, returned=True)
+    with pytest.raises(UnavailableError):
+        api.announce(None, returned=False)
+    assert attempt.call_count == 3
+
+
+def test_reboot_does_not_change_a_maintenance():
+    short = Records()
+    short.tell(MAINTENANCE, duration_s=45)
+    short.tell(SHUTDOWN, 10)
+    assert short.at(45) == []
     records = Records()
     records.tell(MAINTENANCE, duration_s=9000)
     records.tell(SHUTDOWN, 10)
@@ -106,6 +130,21 @@ def test_only_the_planned_machine_raises_no_alert():
     assert [*faults.by_key(during([2, 4]))] == ["machine node4"]
     assert [*faults.by_key(during([2, 41]))] == ["silent 41"]
     assert [*faults.by_key(during([2], returned=True))] == ["machine node2"]
+
+
+@pytest.mark.parametrize(("lost", "alerts"), [("node2", False), ("node1", True)])
+def test_lost_standby_is_expected_only_on_the_planned_machine(lost, alerts):
+    paths = [{"gateway": one, "state": "active"} for one in {"node1", "node2"} - {lost}]
+    paths.append({"gateway": lost, "state": "down", "problem": "is not running"})
+    found = condition.assess(VolumeFacts(volume="/v", luns=[{"volume": "/v", "paths": paths}]))
+    status = replace(during([]), volume_conditions=(condition.VolumeCondition("/v", found),))
+    assert ("volume: no_standby" in faults.by_key(status)) == alerts
+
+
+def test_site_without_its_gateways_is_unavailable():
+    status = replace(during([], ""), healthy=False, ready=False)
+    assert "the cluster is stopped" in [one.what for one in faults.of_cluster(status)]
+    assert advice.severity(status) == "unavailable"
 
 
 def test_stopped_io_and_damage_always_alert():

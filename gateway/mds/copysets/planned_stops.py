@@ -24,7 +24,10 @@ def record(txn: Transaction, request: PlannedStop, now_s: int) -> PlannedStop:
     for key, one in list(_stored(txn)):
         if one.machine not in stops:
             txn.delete(Space.CLUSTER, key)
-    former = stops.get(request.machine)
+    is_reboot = request.kind == PlannedStop.SHUTDOWN
+    # An MDS that has just started knows a witness only by its address.
+    same = (one for one in stops.values() if one.hosts and one.hosts == request.hosts and is_reboot)
+    former = stops.get(request.machine) or next(same, None)
     if former is None and len(stops) >= RECORDS_MAX:
         raise ClusterRefusalError("RESOURCE_EXHAUSTED", "too many machines are stopped")
     if (stop := _changed(former, request, now_s)) is None:
@@ -46,19 +49,19 @@ def _check(request: PlannedStop) -> None:
 
 
 def _changed(former: PlannedStop | None, request: PlannedStop, now_s: int) -> PlannedStop | None:
-    """A reboot neither shortens nor ends a maintenance."""
+    """A reboot does not change a maintenance."""
     stop = PlannedStop()
     stop.CopyFrom(former or request)
     is_reboot = request.kind == PlannedStop.SHUTDOWN
-    is_maintained = former and former.kind == PlannedStop.MAINTENANCE and not former.returned
+    if is_reboot and former and former.kind == PlannedStop.MAINTENANCE and not former.returned:
+        return former
     if request.returned:
-        if former is None or former.returned or (is_reboot and is_maintained):
+        if former is None or former.returned:
             return former
         stop.returned, stop.began_s, stop.until_s = True, now_s, now_s + REBOOT_S
-    elif is_reboot and is_maintained:
-        stop.until_s = max(stop.until_s, now_s + REBOOT_S)
     else:
         stop.CopyFrom(request)
+        stop.machine = former.machine if former else request.machine
         stop.began_s, stop.until_s = now_s, now_s + (REBOOT_S if is_reboot else request.duration_s)
     return stop
 

@@ -20,7 +20,7 @@ def requested(request: Request, facts: Facts, machine: Machine) -> Machine:
         if not facts.has_second_address:
             raise InvalidArgumentError(
                 f"{address} is not an address at which others can reach this machine",
-                hint="first give it to the second port, also for later boots; see `ip address`",
+                hint="give it to the second port, also for later boots, and name it without /BITS",
             )
         if family_of(machine.address) != family_of(address):
             raise InvalidArgumentError(
