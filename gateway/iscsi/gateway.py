@@ -219,13 +219,24 @@ class Gateway:
                 self._poke.set()
                 for target in self._targets.values():
                     target.try_now()
-                await self.settled(int(request.get("revision", 0)), iqn=str(request.get("iqn", "")))
-                return await self.status()
+                revision, iqn = int(request.get("revision", 0)), str(request.get("iqn", ""))
+                return await self._settled_status(revision, iqn)
             case "floating":
                 return self._holder.answer_portal(request)
             case "take":
                 return await self._take(str(request.get("volume")))
         return {"error": "unknown request"}
+
+    async def _settled_status(self, revision: int, iqn: str) -> dict[str, Any]:
+        """A LUN can open its volume again while the status is being collected."""
+        deadline = time.monotonic() + SETTLE_S
+        while True:
+            await self.settled(revision, deadline - time.monotonic(), iqn)
+            status = await self.status()
+            reasons = {one["reason"] for one in status["targets"] if iqn in ("", one["iqn"])}
+            if reasons.isdisjoint(("starting", "changing")) or time.monotonic() >= deadline:
+                return status
+            await asyncio.sleep(0.02)
 
     async def _take(self, volume: str) -> Mapping[str, Any]:
         for iqn, target in self._targets.items():
