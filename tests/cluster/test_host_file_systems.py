@@ -268,7 +268,8 @@ def test_nothing_is_lost_when_a_sync_finds_no_space(tmp_path, mount, stack_facto
         run("sync", "-f", folder, status=None)  # the kernel drops them
         run("fallocate", "-l", str(shutil.disk_usage(folder).free - MIB), folder / "hog")
         wait_until(lambda: "found no space" in stack.logs(), "a checkpoint's sync fails")
-        wait_until(lambda: volume.state() == "full", "the status says that the disk is full")
+        # If a checkpoint has failed among the writes, the disk can still wait for its replay.
+        wait_until(lambda: volume.state() in ("full", "unavailable"), "a status that says so")
         hog.unlink()
         (folder / "hog").unlink()
         wait_until(lambda: volume.state() == "healthy", "service resumes", limits=2)
