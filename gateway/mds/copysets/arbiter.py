@@ -60,9 +60,12 @@ class Arbiter:
             rival = liveness.seen[other].report(place_of(report))
             is_contested = rival is not None and rival.HasField("asking_ms")
             return report.asking_ms >= HEAD_START_MS and not is_contested
-        is_cut_off = held[other_zone] > held[zone] and other_zone not in map(self._zone, responding)
-        self.is_misplaced |= is_cut_off and now_ms >= self.leads_until_ms
-        return not self.is_misplaced
+        heard_ms = [liveness.seen[i].seen_ms for i in responding if self._zone(i) == other_zone]
+        holds_more = held[other_zone] > held[zone]
+        self.is_misplaced |= holds_more and not heard_ms and now_ms >= self.leads_until_ms
+        # The disks of a zone that is cut off time out one after the other.
+        is_in_doubt = holds_more and heard_ms and now_ms - max(heard_ms) > report.asking_ms
+        return not (self.is_misplaced or is_in_doubt)
 
     def can_wait(self, report: cl.CopysetReport, other: int, now_ms: int) -> bool:
         """Whether nothing needs the grant yet, and the zone of `other` has missed no write."""
