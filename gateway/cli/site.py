@@ -43,7 +43,11 @@ def stop(app: App, seconds: int, force: bool) -> None:
 
 @click.command()
 @pass_app
-def start(app: App) -> None:
-    """Start a cluster that was stopped, and wait for it."""
+def start(app: App) -> int:
+    """Start a cluster that was stopped, and wait for it.
+
+    The exit status is 1 if the cluster is unavailable for another reason.
+    """
     status = site.start(app, notice=app.note)
-    app.emit(status, lambda: click.echo(f"The cluster runs. State: {advice.headline(status)}"))
+    app.emit(status, lambda: click.echo(f"state: {advice.headline(status)}"))
+    return int(status.state == "unavailable")

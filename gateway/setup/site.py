@@ -40,8 +40,8 @@ class Stopped:
 
 def stop(session: Session, seconds: int, *, force: bool, notice: NoticeCallback) -> Stopped:
     """Returns when no chunkserver runs. It can be repeated, also after an interruption."""
-    setup = state.get(session, "cluster")
-    if not setup.record.revision:
+    is_secured = session.status().security.has_authority  # as every cluster of setup is
+    if not is_secured or not (setup := state.get(session, "cluster")).record.revision:
         raise ConfigError(
             "only a cluster of `copygate setup` can be stopped as a whole",
             hint="on each machine, stop the gateways, and then the chunkservers",
@@ -70,10 +70,10 @@ def stop(session: Session, seconds: int, *, force: bool, notice: NoticeCallback)
 
 def start(session: Session, *, notice: NoticeCallback) -> Status:
     """Returns when the cluster is ready, and does not wait for replicas that catch up."""
-    was_stopped = state.get(session, "cluster").site_stop
+    status = health.status(session)
+    if all(one.machine is not None for one in status.planned):
+        return status
     session.call(PlannedStop(machine="", kind=PlannedStop.SITE, returned=True))
-    if not was_stopped and not any(one.machine is None for one in health.status(session).planned):
-        return health.status(session)
     return _wait(session, "the services to start", _starting, notice, START_S)
 
 

@@ -268,8 +268,14 @@ def test_nothing_is_lost_when_a_sync_finds_no_space(tmp_path, mount, stack_facto
         run("sync", "-f", folder, status=None)  # the kernel drops them
         run("fallocate", "-l", str(shutil.disk_usage(folder).free - MIB), folder / "hog")
         wait_until(lambda: "found no space" in stack.logs(), "a checkpoint's sync fails")
-        # If a checkpoint has failed among the writes, the disk can still wait for its replay.
-        wait_until(lambda: volume.state() in ("full", "unavailable"), "a status that says so")
+
+        def is_reported():
+            """If a checkpoint has failed among the writes, the disk can still await its replay."""
+            log = stack.chunkserver.log.read_text()
+            awaits_replay = "must be replayed" in log.rpartition("in service again")[2]
+            return volume.state() in ("full", *["unavailable"] * awaits_replay)
+
+        wait_until(is_reported, "the status says that the disk is full")
         hog.unlink()
         (folder / "hog").unlink()
         wait_until(lambda: volume.state() == "healthy", "service resumes", limits=2)

@@ -157,6 +157,9 @@ def test_machine_that_was_stopped_on_purpose_stays_current_until_io_needs_the_ot
         page = web.api().get("/").text
     assert "node2 is in maintenance" in page and ">expected<" in page and ">fault<" not in page
     stop("node1")
+    wait_until(lambda: site.status()["state"] == "unavailable", "an outage", interval=0.3)
+    assert "UNAVAILABLE" in stack.copygate("cluster", "start", status=1).stdout
+    assert "only a cluster of" in stack.copygate("cluster", "stop", status=None).stderr
     site.boot("node2")
     wait_until(is_waiting, "copysets that wait", interval=0.3)
     qemu_io(uri, *each_chunk("read", 1), *each_chunk("write", 2))
