@@ -343,16 +343,17 @@ class Copysets:
     ) -> Sequence[Loss]:
         """Returns what force() would give up, by default for all copysets without a majority.
 
-        Raises BusyError instead of finding none while a majority is silent but not yet lost.
+        Raises BusyError instead of leaving out a copyset whose majority is silent but not yet lost.
         """
         if copysets is None:
             every = self.list()
             copysets = [c.copyset for c in every if c.state == "no majority"]
-            if not copysets and (silent := sum(map(_lacks_majority, every))):
+            if silent := sum(map(_lacks_majority, every)):
                 raise BusyError(
                     f"{silent} copysets have no majority online, but the metadata server is "
                     "still waiting for their chunkservers",
-                    hint="try again in 30 s, or after the metadata server's --unstable-after",
+                    hint="try again in 30 s, or after the metadata server's --unstable-after, "
+                    "or name the copysets",
                 )
         found = {}
         for pool, number in map(parse_id, listed(copysets)):

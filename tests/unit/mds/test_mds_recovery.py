@@ -1,12 +1,15 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Copysets that lost their majority for good go on with the replica that is left."""
 
+import asyncio
 import json
 from dataclasses import replace
 
 import pytest
 from support.waiting import eventually
 
+from gateway.api.copysets import Copysets
+from gateway.base.session import Session
 from gateway.errors import BusyError, NotFoundError
 from gateway.mds.security import setup_records, users
 from gateway.mds.volumes import parents, segments, tree
@@ -201,6 +204,29 @@ async def test_nothing_is_forced_before_all_had_the_time_to_report(world):
         await world.mds.client.force_copyset((1, 1))
     await world.beat()
     assert not (await world.copyset()).HasField("change")
+
+
+async def test_all_losses_are_listed_or_none_while_a_disk_is_still_awaited(world):
+    """The disks of a machine were last heard at different times."""
+
+    def losses():
+        with Session(world.mds.server.address, world.mds.server.grpc_address) as session:
+            return [loss.copyset for loss in Copysets(session).losses()]
+
+    await world.add(4)
+    await world.beat(2)
+    await world.mds.client.move_replica((1, 2), 2, 4)
+    await world.until(lambda: (1, 2) not in world.servers[1].replicas, "the move")
+    lose(world, 2, 3)
+    await world.beat(2)
+    lose(world, 4, since_s=20)
+    await world.beat(2)
+    assert (await world.copyset()).state == Status.NO_MAJORITY
+    with pytest.raises(BusyError, match="still waiting"):
+        await asyncio.to_thread(losses)
+    lose(world)
+    await world.beat(2)
+    assert {"1-1", "1-2"} <= set(await asyncio.to_thread(losses))
 
 
 async def test_a_majority_that_comes_back_ends_it(world):
