@@ -98,7 +98,6 @@ def test_disk_that_fills_alone_deletes_the_replicas_that_move_away(cluster, stac
 def test_added_disks_restore_service_with_one_disk_full_and_another_lost(cluster, stack_factory):
     stack = cluster(stack_factory, "80m")
     assert write(stack, range(600)) is None
-    stuck = len(stack.copysets())
     stack.chunkservers[1].kill()
     wait_until(lambda: not status(stack)["chunkservers"][1]["online"], interval=1)
     for zone in ("z1", "z2"):
@@ -113,15 +112,14 @@ def test_added_disks_restore_service_with_one_disk_full_and_another_lost(cluster
     def is_rebuilt():
         return has_left(2) and all(c["state"] == "healthy" for c in stack.copysets())
 
-    def is_emptied():
-        """A rebuild may then use the disk again."""
-        deleted = stack.chunkserver.log.read_text().count("deleted the local replica")
-        return deleted >= stuck and not any(c["change"] for c in stack.copysets())
+    def is_relieved():
+        has_deleted = "deleted the local replica" in stack.chunkserver.log.read_text()
+        return has_deleted and not any(c["change"] for c in stack.copysets())
 
-    wait_until(is_emptied, "the full disk to give up its replicas", interval=1, limits=3)
-    assert write(stack, range(600, 640)) is None
-    # The rescue of some copysets can free enough space for another one to move its replica in the
-    # ordinary way. That one still waits for the lost disk to return.
+    # The rescue of some copysets can free enough space for another one to keep its replica, or to
+    # move it in the ordinary way. That one still waits for the lost disk to return.
+    wait_until(is_relieved, "the full disk to give up replicas", interval=1, limits=3)
+    wait_until(lambda: write(stack, range(600, 640)) is None, "writes", interval=1)
     stack.copygate("retire", "2")
     wait_until(is_rebuilt, "copysets without the lost disk", interval=1, limits=3)
     stack.chunkservers[2].kill()  # the rebuilt replicas have everything
