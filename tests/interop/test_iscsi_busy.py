@@ -4,6 +4,7 @@
 import time
 
 import pytest
+from gateway.proto.iscsi_pb2 import LunState
 from support import isolation, scsi
 from support.iscsi import Lun, Target
 from support.iscsi_targets import Targets
@@ -74,17 +75,23 @@ def test_compare_and_write_that_ended_with_busy_can_be_repeated(targets: Targets
 
 def test_registration_that_timed_out_can_be_repeated(targets: Targets) -> None:
     """The metadata server gets it, and hangs before it answers."""
-    target = _target(targets)
+    targets.volume(size="64M")
+    target = targets.target([Lun("disk", options={"timeout": "1"})])
     register = scsi.persistent_out(scsi.REGISTER)
-    with target.session() as session:
+    with target.session() as session, targets.stack.new_session() as admin:
 
         def answered(key: int = 0xA) -> Answer | None:
             answer = session.execute(register, scsi.reserve_parameters(0, key))
             return None if answer.key == scsi.UNIT_ATTENTION else answer
 
-        # The gateway stores logins and logouts in the background, and a registration that waits
-        # behind that is never sent. This one changes nothing, and is answered afterwards.
+        def is_login_stored():
+            _, stored = admin.run(lambda mds: mds.shared_state("/disk"))
+            return LunState.FromString(stored).hosts.hosts
+
+        # The gateway stores the login in the background, and a registration that waits behind
+        # that is never sent. The first one here is answered when the gateway knows the result.
         _read(session, 0)
+        wait_until(is_login_stored)
         assert wait_until(lambda: answered(0)).status == scsi.GOOD
         with hanging(targets.stack.mds):
             assert answered() is None
