@@ -352,8 +352,8 @@ class Copysets:
                 raise BusyError(
                     f"{silent} copysets have no majority online, but the metadata server is "
                     "still waiting for their chunkservers",
-                    hint="try again in 30 s, or after the metadata server's --unstable-after, "
-                    "or name the copysets",
+                    hint="wait for the metadata server's --unstable-after (30 s by default) and "
+                    "try again, or name the copysets to force",
                 )
         found = {}
         for pool, number in map(parse_id, listed(copysets)):

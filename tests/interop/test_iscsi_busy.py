@@ -4,7 +4,6 @@
 import time
 
 import pytest
-from gateway.proto.iscsi_pb2 import LunState
 from support import isolation, scsi
 from support.iscsi import Lun, Target
 from support.iscsi_targets import Targets
@@ -12,6 +11,8 @@ from support.libiscsi import ABORT_TASK, TASK_DOES_NOT_EXIST, Answer, Session
 from support.process import free_port
 from support.stack import SHORT_LEASE_S, hanging
 from support.waiting import wait_until
+
+from gateway.proto import iscsi_pb2
 
 OLD, NEW = b"o" * 4096, b"n" * 4096
 OTHER = "iqn.2026-11.net.copygate:other"
@@ -86,7 +87,7 @@ def test_registration_that_timed_out_can_be_repeated(targets: Targets) -> None:
 
         def is_login_stored():
             _, stored = admin.run(lambda mds: mds.shared_state("/disk"))
-            return LunState.FromString(stored).hosts.hosts
+            return iscsi_pb2.LunState.FromString(stored).hosts.hosts
 
         # The gateway stores the login in the background, and a registration that waits behind
         # that is never sent. The first one here is answered when the gateway knows the result.
