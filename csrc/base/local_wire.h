@@ -13,9 +13,12 @@
 #include <sys/socket.h>
 #include <sys/un.h>
 
+#include "base/held.h"
+
 enum cg_local_question {
-    CG_LOCAL_ASK_MAP = 1,   // answered with the descriptors of the map's header and of its slots
-    CG_LOCAL_ASK_CHUNK = 2, // answered with a chunk file's descriptor and its slot
+    CG_LOCAL_ASK_MAP = 1,    // answered with the descriptors of the map's header and of its slots
+    CG_LOCAL_ASK_CHUNK = 2,  // answered with a chunk file's descriptor and its slot
+    CG_LOCAL_ASK_BLOCKS = 3, // the same, also by a follower, and with `version` and `held`
 };
 
 #define CG_LOCAL_FDS_MAX 2U // descriptors with one answer
@@ -24,7 +27,8 @@ struct cg_local_ask {
     uint32_t question;
     uint32_t pool;
     uint32_t copyset;
-    uint32_t reserved;
+    uint16_t first; // BLOCKS
+    uint16_t count;
     uint64_t chunk_id;
     uint64_t tag; // echoed
 };
@@ -34,10 +38,12 @@ struct cg_local_answer {
     uint32_t slot;
     uint64_t tag;
     uint64_t file_stamp; // the slot's
+    uint64_t version;    // the slot's
+    struct cg_held held;
 };
 
 _Static_assert(sizeof(struct cg_local_ask) == 32, "the local door's question has a fixed size");
-_Static_assert(sizeof(struct cg_local_answer) == 24, "the local door's answer has a fixed size");
+_Static_assert(sizeof(struct cg_local_answer) == 56, "the local door's answer has a fixed size");
 
 // The door's address for a chunkserver that serves requests at `address` ("ip:port"). Returns its
 // length.

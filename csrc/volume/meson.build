@@ -25,6 +25,7 @@ volume_sources = files(
   'chunks/requests/inherit.c',
   'chunks/requests/line.c',
   'chunks/requests/local_hints.c',
+  'chunks/requests/replica_read.c',
   'chunks/requests/message.c',
   'chunks/requests/piece.c',
   'chunks/requests/reply.c',

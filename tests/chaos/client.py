@@ -15,6 +15,7 @@ import signal
 import sys
 import threading
 import time
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +27,8 @@ from gateway import errors
 from gateway.core import Client
 
 FENCED = 3
+LONG = 256 << 10
+"""A read of this length may come from a follower on the client's host."""
 MODES = ("exclusive", "shared", "read-only")
 
 
@@ -50,10 +53,14 @@ class Load:
     def _next_value(self) -> int:
         return self._arguments.client << 40 | next(self._numbers)
 
-    def read(self, thread: int, cell: int, count: int) -> None:
-        """Reads a run of cells."""
+    def read(self, thread: int, cell: int, count: int, unit: int = 1) -> None:
+        """Reads a run of cells, and what surrounds it up to multiples of `unit` bytes."""
         self.notes.note(READ, thread, cell, count)
-        data = self.volume.pread(count * CELL, self.layout.offset(cell))
+        offset = self.layout.offset(cell)
+        before = offset % unit
+        data = self.volume.pread(-(-(before + count * CELL) // unit) * unit, offset - before)[
+            before:
+        ]
         values = [value_of(cell + i, data[i * CELL : (i + 1) * CELL]) for i in range(count)]
         self.notes.seen(thread, cell, values)
 
@@ -85,7 +92,8 @@ class Load:
         while not self.stop.is_set():
             cell = pick.randrange(self.layout.count)
             longest = min(self.layout.run_limit(cell), pick.choice((1, 1, 1, 2, 8, 16)))
-            action = self.write if pick.randrange(100) < writes else self.read
+            read = partial(self.read, unit=LONG if pick.randrange(100) < arguments.long else 1)
+            action = self.write if pick.randrange(100) < writes else read
             self.guarded(thread, action, cell, pick.randint(1, longest))
             time.sleep(pick.uniform(0, 2 * arguments.think / 1000))
 
@@ -107,6 +115,7 @@ def main() -> int:
     parser.add_argument("--history", type=Path, required=True)
     parser.add_argument("--seed", type=int, default=0)
     parser.add_argument("--writes", type=int, default=50, help="in a hundred operations")
+    parser.add_argument("--long", type=int, default=0, help="long reads in a hundred")
     parser.add_argument(
         "--think", type=float, default=1.0, help="ms between operations, on average"
     )

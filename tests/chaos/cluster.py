@@ -91,6 +91,7 @@ class ClientProcess:
         argv += ["--volume", self.role.volume, "--mode", self.role.mode, "--layout", LAYOUT]
         argv += ["--client", str(number), "--threads", str(self.role.threads)]
         argv += ["--history", str(history), "--seed", str(self._seed)]
+        argv += ["--long", "25" if self.role.mode == "read-only" else "0"]
         if once:
             argv.append("--once")
         log = self._folder / f"{name}.log"

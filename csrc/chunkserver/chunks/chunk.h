@@ -246,9 +246,6 @@ void cg_chunks_close_surplus(struct cg_store *store);
 struct cg_chunk_file *cg_chunk_detach(struct cg_chunk *chunk);
 struct cg_chunk_file *cg_chunk_file_ref(struct cg_chunk_file *file);
 void cg_chunk_file_unref(struct cg_store *store, struct cg_chunk_file *file);
-// Opens the socket for local readers (local_map.h) beside the server at `address`. Returns 0,
-// -ENOTSUP if the store has no shared map (share_folder), or another -errno.
-int cg_store_share(struct cg_store *store, const char *address);
 
 // Closes a file's descriptors. The caller must hold the last reference, and be the file's only
 // user. Any thread.

@@ -14,7 +14,6 @@
 #include <unistd.h>
 
 #include "base/clock.h"
-#include "base/local_wire.h"
 #include "base/log.h"
 #include "base/peer.h"
 
@@ -26,6 +25,7 @@ struct door_connection {
     struct cg_watch watch;
     struct cg_list node;
     struct cg_local_share *share;
+    struct cg_list queries; // without an answer
 };
 
 struct cg_local_share {
@@ -250,6 +250,10 @@ void cg_local_share_busy(struct cg_local_share *share, uint64_t file_id, uint64_
 // ---- The door
 
 static void drop(struct door_connection *connection) {
+    struct cg_list *node;
+    while ((node = cg_list_pop_front(&connection->queries)) != NULL) {
+        CG_CONTAINER_OF(node, struct cg_local_query, node)->connection = NULL;
+    }
     cg_reactor_unwatch(&connection->watch);
     close(connection->watch.fd);
     cg_list_remove(&connection->node);
@@ -280,24 +284,51 @@ static bool answer(struct door_connection *connection, const struct cg_local_ans
            (ssize_t)sizeof(copy);
 }
 
-static bool handle(struct door_connection *connection, const struct cg_local_ask *ask) {
-    struct cg_local_share *share = connection->share;
-    struct cg_local_answer reply = {.tag = ask->tag};
-    if (ask->question == CG_LOCAL_ASK_MAP) {
-        int fds[] = {share->header_fd, share->slots_fd};
-        return answer(connection, &reply, fds, 2);
+void cg_local_share_answer(struct cg_local_query *query, int fd, uint32_t slot,
+                           const struct cg_held *held) {
+    struct door_connection *connection = query->connection;
+    if (connection != NULL) {
+        const struct cg_local_slot *shared = &connection->share->slots[slot];
+        struct cg_local_answer reply = {
+            .status = fd < 0 ? fd : 0,
+            .slot = slot,
+            .tag = query->ask.tag,
+            .file_stamp = shared->file_stamp,
+            .version = shared->version,
+            .held = held != NULL ? *held : (struct cg_held){0},
+        };
+        cg_list_remove(&query->node);
+        if (!answer(connection, &reply, &fd, fd < 0 ? 0 : 1)) {
+            shutdown(connection->watch.fd, SHUT_RDWR); // connection_ready drops it
+        }
     }
-    if (ask->question != CG_LOCAL_ASK_CHUNK) {
-        return false;
-    }
-    int fd = share->find(share->context, ask->pool, ask->copyset, ask->chunk_id, &reply.slot);
-    reply.status = fd < 0 ? fd : 0;
-    reply.file_stamp = fd < 0 ? 0 : share->slots[reply.slot].file_stamp;
-    bool sent = answer(connection, &reply, &fd, fd < 0 ? 0 : 1);
     if (fd >= 0) {
         close(fd);
     }
-    return sent;
+    free(query);
+}
+
+void cg_local_share_refuse(struct cg_local_query *query) {
+    cg_local_share_answer(query, -ENOENT, 0, NULL);
+}
+
+static bool handle(struct door_connection *connection, const struct cg_local_ask *ask) {
+    struct cg_local_share *share = connection->share;
+    if (ask->question == CG_LOCAL_ASK_MAP) {
+        int fds[] = {share->header_fd, share->slots_fd};
+        return answer(connection, &(struct cg_local_answer){.tag = ask->tag}, fds, 2);
+    }
+    bool known = ask->question == CG_LOCAL_ASK_CHUNK || ask->question == CG_LOCAL_ASK_BLOCKS;
+    struct cg_local_query *query = known ? malloc(sizeof(*query)) : NULL;
+    if (query == NULL) {
+        return false;
+    }
+    *query =
+        (struct cg_local_query){.ask = *ask, .context = share->context, .connection = connection};
+    cg_list_init(&query->node);
+    cg_list_push_back(&connection->queries, &query->node);
+    share->find(query);
+    return true;
 }
 
 static void connection_ready(struct cg_watch *watch, uint32_t events) {
@@ -342,6 +373,7 @@ static void accept_all(struct cg_local_share *share) {
             continue;
         }
         connection->share = share;
+        cg_list_init(&connection->queries);
         connection->watch =
             (struct cg_watch){.fd = fd, .events = EPOLLIN, .ready = connection_ready};
         cg_list_push_back(&share->connections, &connection->node);

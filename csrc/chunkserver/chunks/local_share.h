@@ -8,14 +8,29 @@
 #include <stdint.h>
 
 #include "base/local_map.h"
+#include "base/local_wire.h"
 #include "base/reactor.h"
 
 struct cg_local_share;
 
-// Finds an open chunk: sets *slot to its slot and returns a new read-only descriptor of its file,
-// which the caller closes; -ENOENT if it is not open at present.
-typedef int (*cg_local_find)(void *context, uint32_t pool, uint32_t copyset, uint64_t chunk_id,
-                             uint32_t *slot);
+struct door_connection;
+
+// A client's question for a chunk.
+struct cg_local_query {
+    struct cg_local_ask ask;
+    void *context;
+    struct cg_list node;                // private
+    struct door_connection *connection; // private; NULL: the client has gone
+};
+
+// Has to end the query with one of the next two functions, at once or before the share is
+// destroyed.
+typedef void (*cg_local_find)(struct cg_local_query *query);
+// `fd` is a read-only descriptor of the chunk's file, which is closed here, or -errno. `held` may
+// be NULL.
+void cg_local_share_answer(struct cg_local_query *query, int fd, uint32_t slot,
+                           const struct cg_held *held);
+void cg_local_share_refuse(struct cg_local_query *query);
 
 // Closes the map that a predecessor left in `folder` and makes a new one with `slots` slots whose
 // data begins at `data_offset` of a chunk file. Returns 0 or -errno.

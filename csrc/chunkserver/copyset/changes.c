@@ -353,6 +353,21 @@ bool cg_changes_since(const struct cg_changes *changes, uint64_t chunk_id, uint6
     return find_kept(changes, chunk_id, since, changes->last, 0, CG_BLOCKMAP_BLOCKS, kept);
 }
 
+bool cg_changes_none_since(const struct cg_changes *changes, uint64_t chunk_id, uint64_t since,
+                           uint32_t first, uint32_t count) {
+    const struct cg_chunk_changes *chunk = look_up(changes, chunk_id);
+    for (uint32_t i = chunk != NULL ? chunk->count : 0; i-- > 0;) {
+        const struct run *run = &chunk->run[i];
+        if (index_of(changes, run) <= since) {
+            break;
+        }
+        if (run->first < first + count && first < (uint32_t)run->first + run->count) {
+            return false;
+        }
+    }
+    return since >= changes->floor;
+}
+
 const struct cg_changes_prune *cg_changes_prune_of(const struct cg_changes *changes,
                                                    uint64_t chunk_id, uint64_t since) {
     const struct cg_chunk_changes *chunk = look_up(changes, chunk_id);

@@ -77,6 +77,9 @@ bool cg_changes_of_chunk(const struct cg_changes *changes, uint64_t chunk_id, ui
 // The same for all blocks, and up to the last entry.
 bool cg_changes_since(const struct cg_changes *changes, uint64_t chunk_id, uint64_t since,
                       uint32_t kept[CG_BLOCKMAP_BLOCKS]);
+// Whether it is known that no entry after `since` has changed one of these blocks.
+bool cg_changes_none_since(const struct cg_changes *changes, uint64_t chunk_id, uint64_t since,
+                           uint32_t first, uint32_t count);
 // NULL if the chunk had no prune after `since`. Otherwise its prune with the highest number, which
 // frees all that the others do. It may be after the cut.
 const struct cg_changes_prune *cg_changes_prune_of(const struct cg_changes *changes,

@@ -119,6 +119,7 @@ struct cg_read_result {
     const uint8_t *data;      // `size` bytes
     struct cg_buffer *buffer; // holds `data`; take a reference to keep it
     uint32_t crc;             // of `data`, with `tells_crc`
+    bool unchanged;           // the query's `held` blocks are current; there is no `data`
     // STATUS, and DATA with `tells_holes`: a bitmap of the chunk's blocks. A bit is set if the
     // block is allocated or, with `since`, has changed. Bits outside the queried range are
     // meaningless. Valid only inside `done`.
@@ -135,9 +136,10 @@ struct cg_query {
     uint64_t since;    // STATUS: report changes since this snapshot; 0: report allocation
     uint32_t offset;   // bytes, inside the chunk
     uint32_t size;
-    bool own_only;    // as in struct cg_mutation
-    bool tells_holes; // DATA: also return `blocks`
-    bool tells_crc;   // DATA of whole blocks: also return `crc`
+    bool own_only;       // as in struct cg_mutation
+    bool tells_holes;    // DATA: also return `blocks`
+    bool tells_crc;      // DATA of whole blocks: also return `crc`
+    struct cg_held held; // DATA: what the client has read from a replica already
     // Reads what this replica has applied, even if it does not lead. The data may lack acknowledged
     // writes.
     bool local;
@@ -151,6 +153,14 @@ struct cg_query {
 };
 
 void cg_store_read(struct cg_store *store, const struct cg_query *query);
+
+// Describes the present content of `count` blocks for a client that reads them from the chunk's
+// file. Returns false if this replica is in no state to be read. The description is valid for as
+// long as the chunk's slot keeps its version (base/local_map.h).
+bool cg_held_describe(struct cg_chunk *chunk, uint32_t first, uint32_t count, struct cg_held *out);
+
+// Reports that a client reads from this disk, so that background work yields.
+void cg_ops_note_reader(struct cg_store *store);
 
 // True if the copyset has no such chunk, which is found without the disk and without the cache of
 // chunks. False: it has the chunk, or only cg_store_read can tell. This does not prove leadership:

@@ -123,6 +123,10 @@ static void blocks_done(struct cg_block_read *blocks, cg_status status) {
     finish(read, &result);
 }
 
+void cg_ops_note_reader(struct cg_store *store) {
+    store->read_until_ns = cg_reactor_now(store->reactor) + READING_NS;
+}
+
 static void read_data(struct cg_read *read, uint32_t first, uint32_t count) {
     read->buffer = cg_buffer_alloc(read->store->pool, (size_t)count * CG_BLOCK_SIZE);
     if (read->buffer == NULL) {
@@ -130,7 +134,7 @@ static void read_data(struct cg_read *read, uint32_t first, uint32_t count) {
         return;
     }
     if (!read->query.local) {
-        read->store->read_until_ns = cg_reactor_now(read->store->reactor) + READING_NS;
+        cg_ops_note_reader(read->store);
     }
     read->blocks.chunk = read->chunk;
     read->blocks.first = first;
@@ -143,9 +147,10 @@ static void read_data(struct cg_read *read, uint32_t first, uint32_t count) {
     }
 }
 
-static void answer_status(struct cg_read *read, uint32_t first, uint32_t count) {
+static void answer_status(struct cg_read *read, uint32_t first, uint32_t count, bool unchanged) {
     uint8_t room[CG_BLOCKMAP_BYTES];
     struct cg_read_result result = {.status = CG_STATUS(SUCCESS),
+                                    .unchanged = unchanged,
                                     .blocks = set_blocks(read, first, count, room)};
     if (read->query.kind == CG_READ_INFO) {
         result.older_count =
@@ -195,11 +200,12 @@ static bool try_read(struct cg_read *read) {
         end(read, CG_STATUS(OTHER_VOLUME));
         return true;
     }
-    if (read->query.kind == CG_READ_DATA && count > 0) {
+    bool wants_data = read->query.kind == CG_READ_DATA && count > 0;
+    if (wants_data && (read->query.held.leader == 0 || !cg_held_is_current(read, first, count))) {
         read_data(read, first, count);
-        return true;
+    } else {
+        answer_status(read, first, count, wants_data);
     }
-    answer_status(read, first, count);
     return true;
 }
 

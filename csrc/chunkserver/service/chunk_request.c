@@ -128,6 +128,15 @@ static bool store(struct cg_chunk_request *out, uint64_t field, uint64_t value) 
     case 1012:
         out->epoch_file_id = value;
         return true;
+    case 1013:
+        out->held.index = value;
+        return true;
+    case 1014:
+        out->held.leader = value;
+        return true;
+    case 1015:
+        out->held.digest = value;
+        return true;
     default:
         return false;
     }
@@ -157,6 +166,9 @@ static int expected_wire(uint64_t field) {
     case 1010:
     case 1011:
     case 1012:
+    case 1013:
+    case 1014:
+    case 1015:
         return WIRE_VARINT;
     case 11:
     case 12:

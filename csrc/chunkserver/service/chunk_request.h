@@ -9,6 +9,8 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "base/held.h"
+
 enum {
     CG_REQUEST_OP_TYPE = 1U << 0,
     CG_REQUEST_POOL = 1U << 1,
@@ -52,6 +54,7 @@ struct cg_chunk_request {
     uint64_t epoch_file_id;   // 0: `file_id`
     const uint8_t *snapshots; // in the message: u32 each, little-endian; NULL: none
     uint32_t snapshot_count;
+    struct cg_held held;
 };
 
 // Returns 0, or -EPROTO: not protobuf, a known field of the wrong wire type, or a required one

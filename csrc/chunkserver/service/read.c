@@ -64,14 +64,16 @@ static struct runs runs_of(const struct cg_chunk_request *r, const uint8_t *bloc
 }
 
 // With the runs, unless there are none, and perhaps data. Counts the request out.
-static void answer_runs(struct cg_server_request *request, uint64_t index, struct runs *runs,
-                        const struct iovec *data, struct cg_buffer *buffer) {
+static void answer_runs(struct cg_server_request *request, const struct cg_read_result *result,
+                        struct runs *runs, const struct iovec *data, struct cg_buffer *buffer) {
     cg_service_end(request, CG_STATUS(SUCCESS));
     const struct cg_service_stats *stats = &cg_service_of(request)->stats;
     curve_chunkserver_ChunkResponse response = {
         .status = CG_STATUS(SUCCESS),
         .has_appliedIndex = true,
-        .appliedIndex = index,
+        .appliedIndex = result->index,
+        .has_unchanged = result->unchanged,
+        .unchanged = result->unchanged,
         .has_servedRequests = data == NULL,
         .servedRequests =
             cg_latency_count(&stats->read_latency) + cg_latency_count(&stats->write_latency),
@@ -102,13 +104,19 @@ static void read_done(void *user, const struct cg_read_result *result) {
         cg_service_answer(request, result->status, result->index);
         return;
     }
+    if (result->unchanged) {
+        struct runs runs =
+            call->request.clone ? runs_of(&call->request, result->blocks) : (struct runs){0};
+        answer_runs(request, result, &runs, NULL, NULL);
+        return;
+    }
     request->has_reply_crc = reuses_crcs(request);
     request->reply_crc = result->crc;
     // The bytes are only read from here on.
     struct iovec iov = {(void *)(uintptr_t)result->data, call->request.size};
     if (call->request.clone) {
         struct runs runs = runs_of(&call->request, result->blocks);
-        answer_runs(request, result->index, &runs, &iov, cg_buffer_ref(result->buffer));
+        answer_runs(request, result, &runs, &iov, cg_buffer_ref(result->buffer));
         return;
     }
     cg_service_end(request, CG_STATUS(SUCCESS));
@@ -170,6 +178,7 @@ struct cg_query cg_service_query(struct cg_server_request *request, enum cg_read
         .own_only = cg_access_grants(request) != NULL,
         .tells_holes = call->request.clone,
         .tells_crc = reuses_crcs(request),
+        .held = call->request.held,
         .user = request,
     };
 }
@@ -224,7 +233,7 @@ static void status_done(void *user, const struct cg_read_result *result) {
         return;
     }
     struct runs runs = runs_of(r, hole ? nothing : result->blocks);
-    answer_runs(request, result->index, &runs, NULL, NULL);
+    answer_runs(request, result, &runs, NULL, NULL);
 }
 
 static void ask_status(struct cg_server_request *request) {

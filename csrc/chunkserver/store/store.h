@@ -36,6 +36,10 @@ void cg_store_stop(struct cg_store *store);
 // cg_wal_close.
 void cg_store_close(struct cg_store *store);
 
+// Opens the socket for local readers (local_map.h) beside the server at `address`. Returns 0,
+// -ENOTSUP if the store has no shared map (share_folder), or another -errno.
+int cg_store_share(struct cg_store *store, const char *address);
+
 // No operation, read or checkpoint is under way. An operation that waits for space counts as idle,
 // the log keeps it; and so does a checkpoint that waits for it.
 bool cg_store_idle(const struct cg_store *store);

@@ -282,6 +282,7 @@ static void run_seed(uint64_t seed) {
     counts->redirected += trio->counts.redirected;
     counts->retried += trio->counts.retried;
     counts->reads += trio->counts.reads;
+    counts->held_reads += trio->counts.held_reads;
     counts->delayed += trio->counts.delayed;
     counts->deaths += trio->counts.deaths;
     counts->leaders += trio->counts.leaders;
@@ -522,5 +523,6 @@ int main(int argc, char **argv) {
            counts->bypassed_bytes >> 10, counts->recalled_bytes >> 10, counts->backlog_blocks,
            counts->backlog_reads, counts->swaps, counts->repacked_bytes >> 10);
     printf("%" PRIu64 " mutations waited for fair admission\n", counts->delayed);
-    return seeds < SEEDS_DEFAULT || counts->delayed > 0 ? 0 : 1;
+    printf("%" PRIu64 " reads from a replica's file were confirmed\n", counts->held_reads);
+    return seeds < SEEDS_DEFAULT || (counts->delayed > 0 && counts->held_reads > 0) ? 0 : 1;
 }

@@ -473,6 +473,7 @@ struct reading {
     uint64_t version;
     unsigned at;
     bool exact;
+    uint8_t held[]; // what the client has read from a replica
 };
 
 static void read_answered(void *user, const struct cg_read_result *result) {
@@ -487,6 +488,8 @@ static void read_answered(void *user, const struct cg_read_result *result) {
     if (reading->exact && chunk->version == reading->version && answer) {
         static const uint8_t zeros[TRIO_CHUNK_SIZE];
         const uint8_t *got = result->status == CG_STATUS(SUCCESS) ? result->data : zeros;
+        got = result->unchanged ? reading->held : got;
+        trio->counts.held_reads += result->unchanged;
         if (memcmp(got, chunk->data + reading->offset, reading->size) != 0) {
             fprintf(stderr, "node %u, copyset %u, chunk %u\n", reading->at + 1,
                     reading->copyset + 1, reading->chunk + 1);
@@ -529,6 +532,86 @@ static void read_locally(struct trio_node *node, uint32_t copyset, uint32_t chun
     }
 }
 
+static void ignore(void *user, const struct cg_read_result *result) {
+    (void)user;
+    (void)result;
+}
+
+// Reads whole blocks from the file of any replica, as a client on its machine does.
+static bool read_replica(struct trio_node *node, struct reading *reading, struct cg_held *held) {
+    if (!node->up) {
+        return false;
+    }
+    struct cg_copyset *copyset = trio_copyset(node, reading->copyset);
+    struct cg_chunk *chunk = cg_chunk_find(copyset, reading->chunk + 1);
+    if (chunk == NULL && node->stands_until_ns == 0) { // loads it for a later read
+        cg_store_read(node->store, &(struct cg_query){.kind = CG_READ_DATA,
+                                                      .copyset = copyset,
+                                                      .chunk_id = reading->chunk + 1,
+                                                      .local = true,
+                                                      .done = ignore});
+    }
+    uint32_t first = reading->offset / CG_BLOCK_SIZE, count = reading->size / CG_BLOCK_SIZE;
+    if (chunk == NULL || !cg_held_describe(chunk, first, count, held)) {
+        return false;
+    }
+    char path[CG_CHUNK_PATH_MAX];
+    cg_chunk_path(copyset, chunk->id, path);
+    uint64_t length;
+    const uint8_t *file = simdisk_bytes(node->sim, path, &length);
+    for (uint32_t block = first; block < first + count; block++) {
+        uint8_t region = (uint8_t)cg_local_region(chunk->slot, block);
+        uint8_t *to = reading->held + (size_t)(block - first) * CG_BLOCK_SIZE;
+        if (region == CG_LOCAL_REGION_FAR) {
+            return false;
+        }
+        if (cg_blockmap_test(chunk->slot->allocated, block)) {
+            memcpy(to, file + cg_region_offset(TRIO_CHUNK_SIZE, region, block), CG_BLOCK_SIZE);
+            if (cg_crc32c(0, to, CG_BLOCK_SIZE) != chunk->slot->crc[block]) {
+                return false;
+            }
+        }
+    }
+    return true;
+}
+
+// The client holds each replica's blocks in turn, and asks `node` to confirm them.
+static void read_through_replicas(struct trio_node *node, uint32_t copyset) {
+    struct trio *trio = node->trio;
+    for (unsigned i = 0; i < TRIO_NODES * TRIO_CHUNKS; i++) {
+        uint32_t blocks = TRIO_CHUNK_SIZE / CG_BLOCK_SIZE, chunk = i / TRIO_NODES;
+        uint32_t first = (uint32_t)trio_pick(trio, blocks);
+        uint32_t count =
+            1 + (uint32_t)trio_pick(trio, trio_pick(trio, 2) == 0 ? 1 : blocks - first);
+        uint32_t offset = first * CG_BLOCK_SIZE, size = count * CG_BLOCK_SIZE;
+        struct reading *reading = calloc(1, sizeof(*reading) + size);
+        *reading = (struct reading){
+            .trio = trio,
+            .copyset = copyset,
+            .chunk = chunk,
+            .offset = offset,
+            .size = size,
+            .version = trio->chunk[copyset][chunk].version,
+            .at = node->at,
+            .exact = !anything_under_way(trio, copyset, chunk, offset, size),
+        };
+        struct cg_query query = {
+            .kind = CG_READ_DATA,
+            .copyset = trio_copyset(node, copyset),
+            .chunk_id = chunk + 1,
+            .offset = offset,
+            .size = size,
+            .done = read_answered,
+            .user = reading,
+        };
+        if (reading->exact && read_replica(&trio->node[i % TRIO_NODES], reading, &query.held)) {
+            cg_store_read(node->store, &query);
+        } else {
+            free(reading);
+        }
+    }
+}
+
 void trio_read_at(struct trio *trio, unsigned at, uint32_t copyset) {
     struct trio_node *node = &trio->node[at];
     if (!node->up || node->stands_until_ns != 0) {
@@ -536,6 +619,7 @@ void trio_read_at(struct trio *trio, unsigned at, uint32_t copyset) {
     }
     uint32_t chunk = (uint32_t)trio_pick(trio, TRIO_CHUNKS);
     read_locally(node, copyset, chunk + 1);
+    read_through_replicas(node, copyset);
     struct cg_mutation range = {0};
     choose_range(trio, &range);
     struct reading *reading = malloc(sizeof(*reading));

@@ -105,7 +105,7 @@ struct trio {
     struct trio_counts {
         uint64_t acknowledged, refused, redirected, retried, reads, deaths, leaders, checkpoints,
             copies, bypassed_bytes, recalled_bytes, backlog_blocks, backlog_reads, swaps,
-            repacked_bytes, delayed;
+            repacked_bytes, delayed, held_reads;
     } counts;
 };
 

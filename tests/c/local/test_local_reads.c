@@ -46,15 +46,22 @@ struct store {
     struct cg_local_share *share;
     struct cg_local_reader *reader;
     struct cg_local_door *door;
+    bool defers;
+    struct cg_local_query *deferred;
 };
 
-static int find(void *context, uint32_t pool, uint32_t copyset, uint64_t chunk_id, uint32_t *slot) {
-    struct store *store = context;
-    if (pool != POOL || copyset != COPYSET || chunk_id != CHUNK) {
-        return -ENOENT;
+static void find(struct cg_local_query *query) {
+    struct store *store = query->context;
+    const struct cg_local_ask *ask = &query->ask;
+    if (store->defers) {
+        store->deferred = query;
+    } else if (ask->pool != POOL || ask->copyset != COPYSET || ask->chunk_id != CHUNK) {
+        cg_local_share_refuse(query);
+    } else {
+        int fd = open(store->chunk_path, O_RDONLY | O_CLOEXEC);
+        cg_local_share_answer(query, fd, store->slot_index,
+                              &(struct cg_held){.index = 9, .leader = 1});
     }
-    *slot = store->slot_index;
-    return open(store->chunk_path, O_RDONLY | O_CLOEXEC);
 }
 
 static struct cg_local_slot *slot_of(struct store *store) {
@@ -502,6 +509,101 @@ static void readers_racing_a_writer_see_no_torn_and_no_old_data(void **state) {
     assert_false(racer.wrong);
 }
 
+// ---- Reads that the leader confirms
+
+struct wished {
+    struct cg_local_wish wish;
+    struct cg_local_pending pending;
+    unsigned granted, refused;
+};
+
+static void wish_done(struct cg_local_wish *wish, struct cg_local_pending *pending) {
+    struct wished *wished = CG_CONTAINER_OF(wish, struct wished, wish);
+    wished->granted += pending != NULL;
+    wished->refused += pending == NULL;
+    if (pending != NULL) {
+        wished->pending = *pending;
+    }
+}
+
+static void wish_for(struct store *store, uint64_t chunk_id, struct wished *wished) {
+    *wished = (struct wished){.wish.done = wish_done};
+    struct cg_local_ask ask = {
+        .pool = POOL, .copyset = COPYSET, .chunk_id = chunk_id, .first = 2, .count = 4};
+    assert_true(cg_local_wish(store->door, ask, &wished->wish));
+    spin(store, 5);
+}
+
+static int read_wished(struct store *store, struct wished *wished, uint8_t *data) {
+    struct cg_local_pending *pending = &wished->pending;
+    assert_int_equal(wished->granted, 1);
+    assert_int_equal(pread(pending->fd, data, pending->length, (off_t)pending->position),
+                     4 * BLOCK);
+    close(pending->fd);
+    return cg_local_end(store->reader, pending, data);
+}
+
+static void a_follower_is_read_while_its_description_holds(void **state) {
+    struct store *store = *state;
+    uint8_t data[4 * BLOCK];
+    struct wished wished;
+    cg_local_share_lease(store->share, GROUP, 0);
+    put(store, 3, 'a');
+    wish_for(store, CHUNK + 1, &wished);
+    assert_int_equal(wished.refused, 1);
+    wish_for(store, CHUNK, &wished);
+    assert_int_equal(read_wished(store, &wished, data), 0);
+    assert_int_equal(data[BLOCK], 'a');
+    assert_int_equal(wished.wish.held.index, 9);
+
+    wish_for(store, CHUNK, &wished);
+    put(store, 3, 'b');
+    assert_int_equal(read_wished(store, &wished, data), -EAGAIN);
+
+    wish_for(store, CHUNK, &wished);
+    assert_int_equal(cg_local_share_close_predecessor(store->folder), 0);
+    assert_int_equal(read_wished(store, &wished, data), -EAGAIN);
+}
+
+static void a_read_has_a_piece_for_each_run_of_a_region(void **state) {
+    struct store *store = *state;
+    struct cg_local_piece pieces[3];
+    struct wished wished;
+    cg_local_set_region(slot_of(store), 3, 1);
+    cg_local_set_region(slot_of(store), 4, 1);
+    wish_for(store, CHUNK, &wished);
+    assert_int_equal(cg_local_pieces(store->reader, &wished.pending, pieces, 2), 0);
+    assert_int_equal(cg_local_pieces(store->reader, &wished.pending, pieces, 3), 3);
+    assert_int_equal(pieces[1].position, DATA_OFFSET + (3 * BLOCKS + 3) * BLOCK);
+    assert_int_equal(pieces[1].length, 2 * BLOCK);
+    assert_int_equal(pieces[2].position, DATA_OFFSET + 5 * BLOCK);
+    cg_local_set_region(slot_of(store), 5, CG_LOCAL_REGION_FAR);
+    assert_int_equal(cg_local_pieces(store->reader, &wished.pending, pieces, 3), 0);
+    close(wished.pending.fd);
+    assert_int_equal(cg_local_end(store->reader, &wished.pending, NULL), -EAGAIN);
+}
+
+static void a_late_answer_reaches_nobody_and_leaks_no_file(void **state) {
+    struct store *store = *state;
+    struct wished wished;
+    for (unsigned gone = 0; gone < 2; gone++) {
+        unsigned before = files_open();
+        store->defers = true;
+        wish_for(store, CHUNK, &wished);
+        if (gone) {
+            cg_local_door_reset(store->door);
+        } else {
+            cg_local_unwish(store->door, &wished.wish);
+        }
+        spin(store, 5);
+        store->defers = false;
+        find(store->deferred);
+        spin(store, 5);
+        assert_int_equal(wished.granted + wished.refused, 0);
+        assert_true(files_open() <= before);
+    }
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(reads_data_and_zeros_for_holes, setup, teardown),
@@ -533,6 +635,12 @@ int main(void) {
         cmocka_unit_test_setup_teardown(
             a_forgotten_chunk_is_not_read_and_a_late_answer_not_believed, setup, teardown),
         cmocka_unit_test_setup_teardown(readers_racing_a_writer_see_no_torn_and_no_old_data, setup,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(a_follower_is_read_while_its_description_holds, setup,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(a_read_has_a_piece_for_each_run_of_a_region, setup,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(a_late_answer_reaches_nobody_and_leaks_no_file, setup,
                                         teardown),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -6,6 +6,8 @@
 #ifndef CG_VOLUME_CHUNKS_LOCAL_LOCAL_H
 #define CG_VOLUME_CHUNKS_LOCAL_LOCAL_H
 
+#include "base/buffer.h"
+#include "volume/chunks/local/local_read.h"
 #include "volume/io/io.h"
 
 void vol_local_open(struct cg_volume *volume);
@@ -23,6 +25,13 @@ void vol_local_count(struct cg_volume *volume);
 
 // Starts an asynchronous local read (disk_read.c). Returns false if the read needs a request.
 bool vol_disk_read(struct vol_io *io);
+
+// Take a reference to keep `data`. It is NULL if the read has failed, was late or is not valid.
+typedef void vol_disk_done(void *user, struct cg_buffer *data);
+// Reads what `pending` describes, and calls `done` by `until_ns`, but not inside this call. Returns
+// false if it cannot begin. In both cases it calls cg_local_end, and closes a wish's descriptor.
+bool vol_disk_start(struct cg_volume *volume, struct cg_local_pending *pending, uint64_t until_ns,
+                    vol_disk_done *done, void *user);
 void vol_disk_destroy(struct cg_client *client);
 
 #endif

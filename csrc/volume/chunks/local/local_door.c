@@ -100,7 +100,8 @@ static void reap(struct cg_local_reader *reader) {
 
 // ---- The door, reactor's thread
 
-static bool ask(struct cg_local_door *door, struct cg_local_ask what, uint64_t key) {
+static bool ask(struct cg_local_door *door, struct cg_local_ask what, uint64_t key,
+                struct cg_local_wish *wish) {
     if (door->watch.fd < 0 || door->asks == ASKS_MAX) {
         return false;
     }
@@ -109,7 +110,7 @@ static bool ask(struct cg_local_door *door, struct cg_local_ask what, uint64_t k
         (ssize_t)sizeof(what)) {
         return false;
     }
-    door->asked[door->asks++] = (struct local_question){.ask = what, .key = key};
+    door->asked[door->asks++] = (struct local_question){.ask = what, .key = key, .wish = wish};
     return true;
 }
 
@@ -214,6 +215,35 @@ static void install_chunk(struct cg_local_door *door, const struct local_questio
     atomic_store(&reader->table[place], chunk);
 }
 
+// Takes *fd if the wish is granted.
+static void grant_wish(struct cg_local_door *door, const struct local_question *question,
+                       const struct cg_local_answer *answer, int *fd) {
+    const struct local_map *map = atomic_load(&door->map);
+    struct cg_local_wish *wish = question->wish;
+    if (*fd < 0 || answer->status != 0 || map == NULL || answer->slot >= map->header->slot_count) {
+        wish->done(wish, NULL);
+        return;
+    }
+    const struct cg_local_ask *asked = &question->ask;
+    const struct cg_local_slot *slot = &map->slots[answer->slot];
+    uint32_t offset = asked->first * CG_LOCAL_BLOCK;
+    uint32_t last_region = cg_local_region(slot, asked->first + asked->count - 1U);
+    struct cg_local_pending pending = {
+        .fd = *fd,
+        .position = cg_local_position(door->reader, map->header, last_region, offset),
+        .header = map->header,
+        .slot = slot,
+        .file_stamp = answer->file_stamp,
+        .version = answer->version,
+        .phase = cg_local_enter(door->reader),
+        .offset = offset,
+        .length = asked->count * CG_LOCAL_BLOCK,
+    };
+    *fd = -1;
+    wish->held = answer->held;
+    wish->done(wish, &pending);
+}
+
 // Uses the descriptors that came along; those left in `fds` (not -1) are closed by the caller.
 static void take_answer(struct cg_local_door *door, const struct cg_local_answer *answer,
                         int fds[CG_LOCAL_FDS_MAX]) {
@@ -223,6 +253,10 @@ static void take_answer(struct cg_local_door *door, const struct cg_local_answer
         }
         struct local_question question = door->asked[i];
         door->asked[i] = door->asked[--door->asks];
+        if (question.wish != NULL && !question.voided) {
+            grant_wish(door, &question, answer, &fds[0]);
+            return;
+        }
         if (fds[0] < 0 || answer->status != 0 || question.voided) {
             return;
         }
@@ -296,7 +330,7 @@ static void knock(struct cg_local_door *door) {
         door->watch.fd = -1;
         return;
     }
-    if (!ask(door, (struct cg_local_ask){.question = CG_LOCAL_ASK_MAP}, 0)) {
+    if (!ask(door, (struct cg_local_ask){.question = CG_LOCAL_ASK_MAP}, 0, NULL)) {
         cg_local_door_reset(door);
     }
 }
@@ -465,7 +499,8 @@ void cg_local_want(struct cg_local_door *door, uint64_t key, uint32_t pool, uint
         return;
     }
     for (unsigned i = 0; i < door->asks; i++) {
-        if (door->asked[i].ask.chunk_id == chunk_id && !door->asked[i].voided) {
+        if (door->asked[i].ask.chunk_id == chunk_id && door->asked[i].wish == NULL &&
+            !door->asked[i].voided) {
             return;
         }
     }
@@ -474,7 +509,24 @@ void cg_local_want(struct cg_local_door *door, uint64_t key, uint32_t pool, uint
     }
     struct cg_local_ask what = {
         .question = CG_LOCAL_ASK_CHUNK, .pool = pool, .copyset = copyset, .chunk_id = chunk_id};
-    (void)ask(door, what, key); // refused: the next request for the chunk asks again
+    (void)ask(door, what, key, NULL); // refused: the next request for the chunk asks again
+}
+
+bool cg_local_door_is_open(const struct cg_local_door *door) {
+    return door->watch.fd >= 0;
+}
+
+bool cg_local_wish(struct cg_local_door *door, struct cg_local_ask what,
+                   struct cg_local_wish *wish) {
+    what.question = CG_LOCAL_ASK_BLOCKS;
+    return what.count > 0 && (uint32_t)what.first + what.count <= door->reader->chunk_blocks &&
+           ask(door, what, 0, wish);
+}
+
+void cg_local_unwish(struct cg_local_door *door, const struct cg_local_wish *wish) {
+    for (unsigned i = 0; i < door->asks; i++) {
+        door->asked[i].voided |= door->asked[i].wish == wish;
+    }
 }
 
 void cg_local_forget(struct cg_local_reader *reader, uint64_t key) {

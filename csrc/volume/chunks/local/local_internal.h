@@ -50,7 +50,8 @@ struct local_chunk {
 struct local_question {
     struct cg_local_ask ask;
     uint64_t key;
-    bool voided; // forgotten meanwhile: the answer is thrown away
+    struct cg_local_wish *wish; // BLOCKS
+    bool voided;                // forgotten meanwhile: the answer is thrown away
 };
 
 struct cg_local_door {
@@ -95,6 +96,17 @@ static inline unsigned cg_local_table_size(const struct cg_local_reader *reader)
 // Art of Computer Programming, volume 3, section 6.4).
 static inline unsigned cg_local_set(const struct cg_local_reader *reader, uint64_t key) {
     return WAYS * (unsigned)((key * UINT64_C(0x9e3779b97f4a7c15)) >> (64 - reader->set_bits));
+}
+
+// Keeps chunks and maps from being freed until cg_local_end. Returns the phase for that.
+unsigned cg_local_enter(struct cg_local_reader *reader);
+
+// Where the byte at `offset` of the chunk is in its file, if its block is in `region`.
+static inline uint64_t cg_local_position(const struct cg_local_reader *reader,
+                                         const struct cg_local_header *header, uint32_t region,
+                                         uint32_t offset) {
+    return header->data_offset + offset +
+           cg_local_region_shift((uint64_t)reader->chunk_blocks * CG_LOCAL_BLOCK, region);
 }
 
 // The chunk with `key`, and where it is; NULL if it is not there. Any thread.

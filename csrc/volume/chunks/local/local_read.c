@@ -115,14 +115,19 @@ static int look(struct local_chunk *chunk, uint64_t *version) {
 static int check(const struct cg_local_reader *reader, const struct cg_local_pending *pending,
                  uint8_t *data) {
     const struct local_chunk *chunk = pending->chunk;
-    const struct cg_local_slot *slot = chunk->slot;
+    const struct cg_local_slot *slot = pending->slot;
+    // The leader's confirmation says which holes are a parent's.
+    bool refuses_holes = chunk != NULL && atomic_load(&reader->refuses_holes);
     if (check_blocks(slot, data, pending->offset / CG_LOCAL_BLOCK, pending->length / CG_LOCAL_BLOCK,
-                     atomic_load(&reader->refuses_holes)) != 0) {
+                     refuses_holes) != 0) {
         return -EAGAIN;
     }
     atomic_thread_fence(memory_order_acquire);
-    bool same = atomic_load_explicit(&slot->version, memory_order_relaxed) == pending->version;
-    return same && map_stands(chunk) ? 0 : -EAGAIN;
+    bool same =
+        atomic_load_explicit(&slot->version, memory_order_relaxed) == pending->version &&
+        atomic_load_explicit(&slot->file_stamp, memory_order_relaxed) == pending->file_stamp;
+    bool stands = chunk != NULL ? map_stands(chunk) : atomic_load(&pending->header->closed) == 0;
+    return same && stands ? 0 : -EAGAIN;
 }
 
 // The region of all of the blocks; CG_LOCAL_REGION_FAR: they are in several, or further away.
@@ -141,14 +146,40 @@ void cg_local_reader_fill_holes(struct cg_local_reader *reader, bool zeros) {
     atomic_store(&reader->refuses_holes, !zeros);
 }
 
+unsigned cg_local_pieces(const struct cg_local_reader *reader,
+                         const struct cg_local_pending *pending, struct cg_local_piece *out,
+                         unsigned room) {
+    unsigned count = 0;
+    uint32_t previous = CG_LOCAL_REGION_FAR;
+    for (uint32_t at = pending->offset; at < pending->offset + pending->length;
+         at += CG_LOCAL_BLOCK) {
+        uint32_t region = cg_local_region(pending->slot, at / CG_LOCAL_BLOCK);
+        if (region == CG_LOCAL_REGION_FAR || (region != previous && count == room)) {
+            return 0;
+        }
+        if (region != previous) {
+            out[count++] = (struct cg_local_piece){
+                .position = cg_local_position(reader, pending->header, region, at)};
+        }
+        out[count - 1].length += CG_LOCAL_BLOCK;
+        previous = region;
+    }
+    return count;
+}
+
+unsigned cg_local_enter(struct cg_local_reader *reader) {
+    unsigned phase = atomic_load(&reader->phase) & 1;
+    atomic_fetch_add(&reader->readers[phase], 1);
+    return phase;
+}
+
 int cg_local_begin(struct cg_local_reader *reader, uint64_t key, uint32_t offset, uint32_t length,
                    struct cg_local_pending *out) {
     if (((offset | length) & (CG_LOCAL_BLOCK - 1)) != 0 ||
         ((uint64_t)offset + length) / CG_LOCAL_BLOCK > reader->chunk_blocks) {
         return -EAGAIN;
     }
-    unsigned phase = atomic_load(&reader->phase) & 1;
-    atomic_fetch_add(&reader->readers[phase], 1);
+    unsigned phase = cg_local_enter(reader);
     unsigned place;
     struct local_chunk *chunk = cg_local_find(reader, key, &place);
     uint64_t version;
@@ -160,9 +191,11 @@ int cg_local_begin(struct cg_local_reader *reader, uint64_t key, uint32_t offset
     }
     *out = (struct cg_local_pending){
         .fd = chunk->fd,
-        .position = chunk->map->header->data_offset + offset +
-                    cg_local_region_shift((uint64_t)reader->chunk_blocks * CG_LOCAL_BLOCK, region),
+        .position = cg_local_position(reader, chunk->map->header, region, offset),
         .chunk = chunk,
+        .header = chunk->map->header,
+        .slot = chunk->slot,
+        .file_stamp = chunk->file_stamp,
         .version = version,
         .phase = phase,
         .offset = offset,

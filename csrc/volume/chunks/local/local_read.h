@@ -13,6 +13,8 @@
 #include <stdbool.h>
 #include <stdint.h>
 
+#include "base/local_map.h"
+#include "base/local_wire.h"
 #include "base/reactor.h"
 
 struct cg_local_reader;
@@ -66,7 +68,10 @@ int cg_local_try(struct cg_local_reader *reader, uint64_t key, void *data, uint3
 struct cg_local_pending {
     int fd; // `length` bytes are to be read from `position` on
     uint64_t position;
-    struct local_chunk *chunk;
+    struct local_chunk *chunk; // NULL: of a cg_local_wish
+    const struct cg_local_header *header;
+    const struct cg_local_slot *slot;
+    uint64_t file_stamp;
     uint64_t version;
     unsigned phase;
     uint32_t offset;
@@ -76,6 +81,33 @@ struct cg_local_pending {
 // Returns 0, and then cg_local_end has to follow soon; or -EAGAIN: send a request.
 int cg_local_begin(struct cg_local_reader *reader, uint64_t key, uint32_t offset, uint32_t length,
                    struct cg_local_pending *out);
+
+// A question to a replica, leader or not, for blocks that the leader will be asked to confirm.
+struct cg_local_wish {
+    // Called at most once; not if the door is reset. `pending` is NULL after a refusal. Otherwise
+    // its descriptor is the callee's, and cg_local_end has to follow soon.
+    void (*done)(struct cg_local_wish *wish, struct cg_local_pending *pending);
+    struct cg_held held; // valid if cg_local_end returns 0
+};
+
+// Whether the chunkserver is on this machine, and admits this process.
+bool cg_local_door_is_open(const struct cg_local_door *door);
+// Returns false if the question cannot be sent now.
+bool cg_local_wish(struct cg_local_door *door, struct cg_local_ask what,
+                   struct cg_local_wish *wish);
+void cg_local_unwish(struct cg_local_door *door, const struct cg_local_wish *wish);
+
+// A part of a read that is contiguous in the file.
+struct cg_local_piece {
+    uint64_t position;
+    uint32_t length;
+};
+
+// Stores the read's pieces in order, and returns their number. 0: there are more than `room`, or a
+// block is not in the file.
+unsigned cg_local_pieces(const struct cg_local_reader *reader,
+                         const struct cg_local_pending *pending, struct cg_local_piece *out,
+                         unsigned room);
 
 // From this length on, an event loop reads uncached data with O_DIRECT (disk_read.c). Shorter
 // sequential reads gain more from the kernel's read-ahead.

@@ -21,7 +21,7 @@
 void vol_local_open(struct cg_volume *volume) {
     const char *setting = getenv(SWITCH);
     // Chunk files are beyond the reach of tickets.
-    if (!volume->native || volume->snapshots.shown != 0 || volume->access.ticket != NULL ||
+    if (!volume->native || volume->access.ticket != NULL ||
         (setting != NULL && strcmp(setting, "off") == 0)) {
         return;
     }

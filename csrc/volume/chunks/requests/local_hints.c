@@ -7,7 +7,8 @@
 void vol_local_sending(struct vol_request *request) {
     struct cg_volume *volume = request->volume;
     request->door = NULL;
-    if (volume->local != NULL && request->kind == VOL_READ && request->parent == NULL) {
+    if (volume->local != NULL && request->kind == VOL_READ && request->parent == NULL &&
+        volume->snapshots.shown == 0) {
         request->door = cg_local_door_get(volume->local, request->sent_to->address);
         if (request->door != NULL) {
             request->generation = cg_local_door_generation(request->door);

@@ -127,6 +127,11 @@ uint32_t vol_request_encode(const struct vol_request *request, uint8_t *out) {
         struct vol_io *io = CG_CONTAINER_OF(request->transfer, struct vol_io, transfer);
         at = put(at, curve_chunkserver_ChunkRequest_changedSince_tag, vol_io_public(io)->since);
     }
+    if (request->held_data != NULL) {
+        at = put(at, curve_chunkserver_ChunkRequest_heldIndex_tag, request->held.index);
+        at = put(at, curve_chunkserver_ChunkRequest_heldLeader_tag, request->held.leader);
+        at = put(at, curve_chunkserver_ChunkRequest_heldDigest_tag, request->held.digest);
+    }
     at = put_clone(at, request);
     return (uint32_t)(at - out);
 }
@@ -191,6 +196,9 @@ int vol_reply_decode(const uint8_t *bytes, uint32_t length, struct vol_reply *ou
             break;
         case curve_chunkserver_ChunkResponse_servedRequests_tag << 3 | WIRE_VARINT:
             out->served_requests = value;
+            break;
+        case curve_chunkserver_ChunkResponse_unchanged_tag << 3 | WIRE_VARINT:
+            out->unchanged = value != 0;
             break;
         default:
             break;

@@ -165,12 +165,14 @@ static bool may_be_missing(const struct vol_request *request) {
            cg_varint_get(request->runs, end, &run) == end && (run & 1) == 0;
 }
 
-static void on_success(struct vol_request *request) {
+static void on_success(struct vol_request *request, const struct vol_reply *reply) {
     if (may_be_missing(request)) {
         on_missing_chunk(request);
         return;
     }
-    if (request->kind == VOL_READ && request->call.received_length != request->length) {
+    if (request->kind == VOL_READ &&
+        request->call.received_length !=
+            (vol_replica_read_ended(request, reply) ? 0 : request->length)) {
         cg_log(CG_LOG_ERROR, "%s: %s sent %u bytes of %u", request->volume->path,
                request->sent_to->address, request->call.received_length, request->length);
         vol_request_finish(request, -EIO);
@@ -236,7 +238,7 @@ static void on_status(struct vol_request *request, const struct vol_reply *reply
     }
     switch (status) {
     case CG_STATUS(SUCCESS):
-        on_success(request);
+        on_success(request, reply);
         return;
     case CG_STATUS(REDIRECTED):
         follow(request, reply);

@@ -56,6 +56,10 @@ void vol_request_finish(struct vol_request *request, int result) {
         free(request->iov_heap);
         request->iov_heap = NULL;
     }
+    if (request->held_data != NULL) {
+        cg_buffer_unref(request->held_data);
+        request->held_data = NULL;
+    }
     segment->requests--;
     if (vol_kind_changes(request->kind)) {
         vol_snapshots_ended(volume, request->sn);
@@ -155,7 +159,9 @@ void vol_request_start(struct vol_request *request) {
             vol_trim_clear(request->segment, request->segment_offset, request->length);
         }
     }
-    vol_request_send(request);
+    if (request->kind != VOL_READ || !vol_replica_read(request)) {
+        vol_request_send(request);
+    }
 }
 
 static bool arm(struct vol_request *request, uint64_t at) {

@@ -4,6 +4,7 @@
 //   message.c       encodes requests and decodes replies
 //   watch.c         detects a server that leaves its requests unanswered
 //   local_hints.c   tells the local reader what the requests have shown
+//   replica_read.c  begins a long read at a replica on this machine
 //   inherit.c       the additional work of a clone's requests
 //   request.c       sends one request, and has it wait
 //   line.c          the retry queue for changes that an overloaded chunkserver refused
@@ -12,6 +13,8 @@
 #ifndef CG_VOLUME_CHUNKS_REQUESTS_REQUESTS_H
 #define CG_VOLUME_CHUNKS_REQUESTS_REQUESTS_H
 
+#include "base/buffer.h"
+#include "base/held.h"
 #include "volume/chunks/map/ancestry.h"
 
 #define VOL_REQUEST_IOV 4
@@ -68,8 +71,10 @@ struct vol_request {
     bool lacks;        // READ: the reply reports which blocks the chunk has
     bool called;       // released from the retry queue, so it does not join it again
     uint32_t mismatch; // COMPARE_AND_WRITE
-    struct cg_local_door *door; // READ: the server's local-read socket, or NULL
-    uint64_t generation;        // of the door's map when the request was sent
+    struct cg_local_door *door;  // READ: the server's local-read socket, or NULL
+    uint64_t generation;         // of the door's map when the request was sent
+    struct cg_buffer *held_data; // READ: what a replica on this machine has, or NULL
+    struct cg_held held;         // describes it
     int iovcnt;
     struct iovec *iov_heap; // when iov is too small
     struct iovec iov[VOL_REQUEST_IOV];
@@ -171,6 +176,7 @@ struct vol_reply {
     uint32_t runs_length;
     const uint8_t *redirect; // text
     uint32_t redirect_length;
+    bool unchanged;
 };
 // Decodes a ChunkResponse. The pointers in *out refer to `bytes`. Returns 0 or -EPROTO.
 int vol_reply_decode(const uint8_t *bytes, uint32_t length, struct vol_reply *out);
@@ -191,6 +197,15 @@ void vol_server_sent(struct vol_server *server, struct vol_request *request);
 void vol_local_sending(struct vol_request *request);
 void vol_local_answered(struct vol_request *request);
 void vol_local_failed(struct vol_request *request);
+
+// ---- Long reads at a replica on this machine (replica_read.c)
+
+// Returns true if the read has begun there. vol_request_send follows within a quarter of a second,
+// but not inside this call.
+bool vol_replica_read(struct vol_request *request);
+// Handles the leader's successful reply. Returns true if it confirms the held data, which is
+// then copied to the caller.
+bool vol_replica_read_ended(struct vol_request *request, const struct vol_reply *reply);
 
 // ---- Clones (inherit.c)
 

@@ -52,6 +52,7 @@ struct vol_server {
     struct cg_timer watch;      // checks them for overdue replies
     uint64_t ask_at_ns;         // while away: earliest time of the next leader query
     uint64_t pause_ns;          // while away: pause between leader queries
+    uint64_t slow_until_ns;     // until then, its replicas are not read directly
     bool away;                  // unreachable: its connection was lost, or it is silent
     char address[CG_MDS_ADDRESS_MAX];
 
@@ -134,6 +135,7 @@ struct vol_copyset {
     bool doubting;                  // `looking`, while requests still go to the leader
     uint64_t doubted_ns;            // when `doubting` last began
     uint64_t peers_asked_ns;        // when the metadata server was last queried
+    uint64_t behind_until_ns;       // until then, a replica on this machine is not read directly
     uint64_t preloaded_ns;          // when preload.c last got the peers; 0: never
     struct cg_timer timer;          // the next step of the leader search
     struct vol_leader_query *query; // while looking
