@@ -111,7 +111,7 @@ chunkserver_dep = declare_dependency(
 defect_sources = files(
   'chunks/shadow.c', 'log/bypassed.c', 'chunks/backlog.c', 'chunks/block_read.c', 'checkpoint/flush.c',
   'ops/apply.c', 'ops/apply_notes.c', 'ops/bypass.c', 'log/entry_fetch.c', 'chunks/shadow_pool.c',
-  'chunks/shadow_swap.c', 'chunks/repack.c', 'chunks/load.c')
+  'chunks/shadow_swap.c', 'chunks/repack.c', 'chunks/load.c', 'ops/held.c')
 catch_up_defect_sources = files(
   'copyset/changes.c', 'recovery/chunk_pull.c', 'recovery/pull_piece.c', 'recovery/pull_prune.c',
   'checkpoint/saved_changes.c', 'recovery/pull_rescue.c', 'recovery/serve_blocks.c', 'recovery/snapshot_chunk.c',

@@ -263,6 +263,9 @@ static void run_seed(uint64_t seed) {
         simdisk_hold_reads(slow, options.backlog == CG_BACKLOG_ALWAYS && seed % 5 < 2);
         for (uint64_t n = trio_pick(trio, 200); n > 0; n--) {
             trio_step(trio);
+            if (n % 4 == 0) {
+                trio_read_last_change(trio);
+            }
         }
         simdisk_hold_reads(slow, false);
         restart_due(trio, false);

@@ -576,14 +576,11 @@ static bool read_replica(struct trio_node *node, struct reading *reading, struct
 }
 
 // The client holds each replica's blocks in turn, and asks `node` to confirm them.
-static void read_through_replicas(struct trio_node *node, uint32_t copyset) {
+static void read_through_replicas(struct trio_node *node, uint32_t copyset, uint32_t chunk,
+                                  uint32_t first, uint32_t count) {
     struct trio *trio = node->trio;
-    for (unsigned i = 0; i < TRIO_NODES * TRIO_CHUNKS; i++) {
-        uint32_t blocks = TRIO_CHUNK_SIZE / CG_BLOCK_SIZE, chunk = i / TRIO_NODES;
-        uint32_t first = (uint32_t)trio_pick(trio, blocks);
-        uint32_t count =
-            1 + (uint32_t)trio_pick(trio, trio_pick(trio, 2) == 0 ? 1 : blocks - first);
-        uint32_t offset = first * CG_BLOCK_SIZE, size = count * CG_BLOCK_SIZE;
+    uint32_t offset = first * CG_BLOCK_SIZE, size = count * CG_BLOCK_SIZE;
+    for (unsigned i = 0; i < TRIO_NODES; i++) {
         struct reading *reading = calloc(1, sizeof(*reading) + size);
         *reading = (struct reading){
             .trio = trio,
@@ -604,11 +601,20 @@ static void read_through_replicas(struct trio_node *node, uint32_t copyset) {
             .done = read_answered,
             .user = reading,
         };
-        if (reading->exact && read_replica(&trio->node[i % TRIO_NODES], reading, &query.held)) {
+        if (reading->exact && read_replica(&trio->node[i], reading, &query.held)) {
             cg_store_read(node->store, &query);
         } else {
             free(reading);
         }
+    }
+}
+
+void trio_read_last_change(struct trio *trio) {
+    const struct trio_op *op = &trio->history[(trio->history_count - 1) % TRIO_HISTORY];
+    struct trio_node *node = op->used ? trio_leader(trio, op->copyset) : NULL;
+    if (node != NULL && node->stands_until_ns == 0) {
+        uint32_t middle = (op->mutation.offset + op->mutation.size / 2) % TRIO_CHUNK_SIZE;
+        read_through_replicas(node, op->copyset, op->chunk, middle / CG_BLOCK_SIZE, 1);
     }
 }
 
@@ -619,9 +625,11 @@ void trio_read_at(struct trio *trio, unsigned at, uint32_t copyset) {
     }
     uint32_t chunk = (uint32_t)trio_pick(trio, TRIO_CHUNKS);
     read_locally(node, copyset, chunk + 1);
-    read_through_replicas(node, copyset);
     struct cg_mutation range = {0};
     choose_range(trio, &range);
+    uint32_t first = range.offset / CG_BLOCK_SIZE;
+    read_through_replicas(node, copyset, chunk, first,
+                          (range.offset + range.size - 1) / CG_BLOCK_SIZE - first + 1);
     struct reading *reading = malloc(sizeof(*reading));
     *reading = (struct reading){
         .trio = trio,

@@ -129,6 +129,9 @@ void trio_step(struct trio *trio);
 void trio_mutate(struct trio *trio);
 void trio_read(struct trio *trio);
 void trio_read_at(struct trio *trio, unsigned at, uint32_t copyset);
+// Reads a block of the last acknowledged mutation from each replica's file, which may still lack
+// it.
+void trio_read_last_change(struct trio *trio);
 void trio_repeat(struct trio *trio);
 // Writes the first block of the first chunk. Its checksum is the same for every `fill`.
 void trio_write_ambiguous(struct trio *trio, uint8_t fill);
