@@ -20,6 +20,7 @@ struct replica_read {
     struct cg_local_wish wish;
     struct cg_timer timer; // while the chunkserver is asked
     struct vol_request *request;
+    void (*send)(struct vol_request *request);
     struct vol_server *server;
     struct cg_local_door *door;
     uint64_t began_ns;
@@ -45,8 +46,8 @@ static void go_on(void *user, struct cg_buffer *data) {
     } else if (now - read->began_ns >= WAIT_NS) {
         read->server->slow_until_ns = now + SLOW_NS;
     }
+    read->send(request);
     free(read);
-    vol_request_send(request);
 }
 
 static void on_timer(struct cg_timer *timer) {
@@ -80,7 +81,7 @@ static bool find_replica(struct replica_read *read) {
     return false;
 }
 
-bool vol_replica_read(struct vol_request *request) {
+bool vol_replica_read(struct vol_request *request, void (*send)(struct vol_request *request)) {
     struct cg_volume *volume = request->volume;
     const struct vol_copyset *copyset = request->copyset;
     if (request->length < LENGTH_MIN || volume->local == NULL || copyset->peer_count < 2 ||
@@ -91,6 +92,7 @@ bool vol_replica_read(struct vol_request *request) {
     struct replica_read found = {
         .wish = {.done = on_answer},
         .request = request,
+        .send = send,
         .began_ns = now,
         .until_ns = now + WAIT_NS,
     };

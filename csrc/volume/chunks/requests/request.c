@@ -159,7 +159,7 @@ void vol_request_start(struct vol_request *request) {
             vol_trim_clear(request->segment, request->segment_offset, request->length);
         }
     }
-    if (request->kind != VOL_READ || !vol_replica_read(request)) {
+    if (request->kind != VOL_READ || !vol_replica_read(request, vol_request_send)) {
         vol_request_send(request);
     }
 }

@@ -200,9 +200,9 @@ void vol_local_failed(struct vol_request *request);
 
 // ---- Long reads at a replica on this machine (replica_read.c)
 
-// Returns true if the read has begun there. vol_request_send follows within a quarter of a second,
+// Returns true if the read has begun there. `send` is then called within a quarter of a second,
 // but not inside this call.
-bool vol_replica_read(struct vol_request *request);
+bool vol_replica_read(struct vol_request *request, void (*send)(struct vol_request *request));
 // Handles the leader's successful reply. Returns true if it confirms the held data, which is
 // then copied to the caller.
 bool vol_replica_read_ended(struct vol_request *request, const struct vol_reply *reply);
