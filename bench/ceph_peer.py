@@ -66,6 +66,14 @@ class TunedCeph(Ceph):
             self.ceph("osd", "set", flag)
         return self
 
+    def read_locally(self) -> None:
+        """Later clients are on the first OSD's host, and read its replicas."""
+        self.ceph("osd", "crush", "add-bucket", "gateway", "host", "root=default")
+        self.ceph("osd", "crush", "move", "osd.0", "host=gateway")
+        with self.conf.open("a") as conf:
+            conf.write("[client]\ncrush_location = host=gateway\n")
+            conf.write("rbd_read_from_replica_policy = localize\n")
+
     def drop_cache(self) -> None:
         """BlueStore reads directly, and has a cache of its own."""
         self.ceph("tell", "osd.*", "cache", "drop")

@@ -23,6 +23,7 @@ from compare_servers import Contender
 from compat.releases import build_release
 from loads import say
 from measure import Job, drop_cached, memory_bytes, process_cpu_seconds
+from tls import loopback_bytes
 from window import settle
 
 _NEEDED_GIB = 45
@@ -105,13 +106,17 @@ class Comparison:
                 found = {OURS: plugin, NBDKIT: enter(peers(folder, span))[NBDKIT]}
                 contenders = {name: Contender(server) for name, server in found.items()}
             else:
-                program = None if part == loads.ENGINE else iscsi.build_initiator(self.build)
-                wanted = {OURS: servers.copygate(folder / "ours", size, program)}
-                if part == loads.AGAINST_RELEASE:
+                is_engine = part in (loads.ENGINE, loads.DEPLOYED_ENGINE, loads.AGED_ENGINE)
+                program = None if is_engine else iscsi.build_initiator(self.build)
+                deployed = part in loads.DEPLOYED
+                wanted = {OURS: servers.copygate(folder / "ours", size, program, deployed=deployed)}
+                if part in (loads.AGAINST_RELEASE, loads.AGED_ENGINE):
                     build = build_release(loads.RELEASE, optimized=True)
                     wanted[loads.RELEASE] = servers.copygate(folder / "old", size, program, build)
                 else:
-                    wanted[loads.CEPH] = servers.ceph(folder / "ceph", size, program)
+                    wanted[loads.CEPH] = servers.ceph(
+                        folder / "ceph", size, program, deployed=deployed
+                    )
                 if program and any(TGTD in load.against for load in chosen):
                     wanted[TGTD] = servers.plain_tgtd(folder / "tgtd", span, program)
                 contenders = {name: enter(contender) for name, contender in wanted.items()}
@@ -119,6 +124,9 @@ class Comparison:
                 say(f"  {part}: filling: {name}")
                 contender.server.run(Job("write", "1m", 8, str(contender.server.size)))
             settle(folder)
+            for contender in contenders.values() if is_large else ():
+                contender.drop_cache()  # a virtual disk's host caches what has been read
+                contender.server.run(Job("read", "1m", 8, str(contender.server.size)))
 
             def turns_of(key: str) -> pairs.Turns:
                 load = loads.LOADS[key]
@@ -134,14 +142,22 @@ class Comparison:
     ) -> Run:
         contender = contenders[name]
         server, span = contender.server, self._size(_SPAN_GIB)
-        if load.condition == loads.SNAPSHOTS:
-            contender.snapshot("create", f"s{(number := next(turns))}")
+        number = next(turns)
+        if load.condition in (loads.SNAPSHOTS, loads.AGED):
+            contender.snapshot("create", f"{load.rw}{number}")
             if number >= _KEPT_SNAPSHOTS:
-                contender.snapshot("delete", f"s{number - _KEPT_SNAPSHOTS}")
+                contender.snapshot("delete", f"{load.rw}{number - _KEPT_SNAPSHOTS}")
+        if load.condition == loads.AGED:
+            aged = self._size(_PASS_GIB)
+            server.run(
+                Job("randwrite", "8k", 32, str(aged), io_size=str(aged // 10), same_offsets=False)
+            )
+            settle(server.folder)
         if is_uncached := not (load.cached or load.writes):
             contender.drop_cache()
         elif load.cached:  # some hosts take unused pages back
-            server.run(Job("read", "1m", 8, str(span)))
+            for _ in range(1 if number else 2):  # a first pass bypasses the page cache
+                server.run(Job("read", "1m", 8, str(span)))
         is_plain = name in (TGTD, NBDKIT)
         # All contenders get their snapshots equally often.
         is_cut = not self.quick and load.condition != loads.SNAPSHOTS
@@ -150,11 +166,12 @@ class Comparison:
             span = server.size if load.seconds else self._size(_PASS_GIB)
         job = self._job(load, span, seconds)
         resting = [pid for one in contenders if one != name for pid in contenders[one].server.pids]
+        carried = loopback_bytes()
         run = _run_beside(server, job, resting)
-        if is_uncached and not self.quick:
-            asked = run["iops"] * job.seconds * (load.kib << 10) if job.seconds else span
-            if run["disk_read_bytes"] < _LEAST_UNCACHED * asked:
-                raise RuntimeError(f"{name}: {load.title}: too little was read from the disk")
+        asked = run["iops"] * job.seconds * (load.kib << 10) if job.seconds else span
+        run["network_factor"] = (loopback_bytes() - carried) / asked
+        if is_uncached and not self.quick and run["disk_read_bytes"] < _LEAST_UNCACHED * asked:
+            raise RuntimeError(f"{name}: {load.title}: too little was read from the disk")
         if load.writes and not is_plain:
             settle(server.folder)
         return run

@@ -4,30 +4,35 @@
 import dataclasses
 
 import pairs
-from block_loads import ALONE, NBDKIT, OURS, TGTD, Load, Results
+from block_loads import ALONE, NBDKIT, OURS, TGTD, Load, Results, median
 from targets import Target
 
 CEPH = "Ceph RBD"
 RELEASE = "2a18b7a1"
 
 ISCSI, ENGINE, PLUGIN = "against-ceph-iscsi", "against-ceph-engine", "against-nbdkit"
+DEPLOYED_ISCSI, DEPLOYED_ENGINE = DEPLOYED = "deployed-iscsi", "deployed-engine"
+AGED_ENGINE = "aged-against-release"
 AGAINST_RELEASE, BESIDE, BESIDE_THREE = "against-release", "beside", "beside-three"
 TABLES = {
     ISCSI: "iSCSI, 3 replicas, TLS",
     ENGINE: "fio engine, 3 replicas, TLS",
+    DEPLOYED_ISCSI: "iSCSI, 1 of 3 replicas local, TLS",
+    DEPLOYED_ENGINE: "fio engine, 1 of 3 replicas local, TLS",
     PLUGIN: "nbdkit's Python plugin, 1 replica",
     AGAINST_RELEASE: "iSCSI, 3 replicas, TLS",
+    AGED_ENGINE: "fio engine, 3 replicas, TLS",
     BESIDE: "NBD, 1 replica",
     BESIDE_THREE: "NBD, 3 replicas",
 }
 
-SNAPSHOTS = "with snapshots"
+SNAPSHOTS, AGED = "with snapshots", "uncached, aged"
 _CYCLE_S = 30
 """A chunkserver begins a checkpoint at least this often. Large writes cause one each 128 MiB."""
 
 
 def _shape(rw: str, kib: int, depth: int, seconds: float, condition: str = "") -> Load:
-    cached = rw not in ("write", "randwrite") and condition != "uncached"
+    cached = rw not in ("write", "randwrite") and "uncached" not in condition
     return Load("", rw, kib, depth, seconds, (), (), condition, cached=cached)
 
 
@@ -45,6 +50,7 @@ _SHAPES = {
     "write-4k-1": _shape("randwrite", 4, 1, _CYCLE_S),
     "mixed-8k-16": _shape("randrw", 8, 16, _CYCLE_S, SNAPSHOTS),
 }
+_LARGE_READS = ("uncached-1m-8", "read-1m-8", "read-1m-1")
 _WITH_TGTD = ("read-1m-8", "read-4k-32", "write-1m-8")
 
 
@@ -96,24 +102,35 @@ LOADS = {
     **_loads(PLUGIN, NBDKIT, ("read-4k-32", "write-4k-32", "write-4k-1")),
     **_loads(ENGINE, CEPH),
     **_loads(ISCSI, CEPH),
+    **_loads(DEPLOYED_ENGINE, CEPH, _LARGE_READS),
+    **_loads(DEPLOYED_ISCSI, CEPH, _LARGE_READS),
     **_loads(AGAINST_RELEASE, RELEASE),
+    f"{AGED_ENGINE}-1m-8": dataclasses.replace(
+        _shape("read", 1024, 8, 0, AGED), table=AGED_ENGINE, against=(RELEASE,)
+    ),
 }
 PUBLISHED = (
     *(f"{ISCSI}-{name}" for name in _SHAPES),
     # The load with snapshots takes up to half an hour, so it is published for iSCSI alone.
     *(f"{ENGINE}-{name}" for name, load in _SHAPES.items() if load.condition != SNAPSHOTS),
+    *(f"{part}-{name}" for part in DEPLOYED for name in _LARGE_READS),
     *(f"{PLUGIN}-{name}" for name in ("read-4k-32", "write-4k-32")),
     *(f"{BESIDE}-{name}" for name in ("quiet", "busy", "seldom", "three-reader")),
 )
 _GROUPS = {
     "published": PUBLISHED,
     "against-ceph": (ISCSI, ENGINE),
+    "deployed": DEPLOYED,
     "neighbours": (BESIDE, BESIDE_THREE),
 }
 PARTS = (*_GROUPS, *TABLES, *LOADS)
 
 _LOWEST = {
     **{(key, RELEASE): 0.97 for key in LOADS},
+    (f"{AGED_ENGINE}-1m-8", RELEASE): 1.7,
+    (f"{ENGINE}-uncached-1m-8", CEPH): 1.1,
+    (f"{ISCSI}-uncached-1m-8", CEPH): 1.3,
+    **{(f"{part}-uncached-1m-8", CEPH): 1.8 for part in DEPLOYED},
     (f"{ENGINE}-read-1m-8", CEPH): 1.0,
     (f"{ISCSI}-read-1m-8", TGTD): 0.5,
     **{(f"{BESIDE}-{n}", ALONE): 0.25 for n in ("quiet", "quiet-4k", "reader", "three-reader")},
@@ -140,4 +157,8 @@ def judge_compared(results: Results) -> list[Target]:
             measured = "{:,.0f} to {:,.0f}/s; {:.2f} to {:.2f}".format(*rates, *found.interval)
             what = f"{TABLES[load.table]}, {load.title} / {name}"
             targets.append(Target(what, _LOWEST.get((key, name)), found.value, True, "x", measured))
+        if key == f"{DEPLOYED_ENGINE}-uncached-1m-8":
+            what = f"{TABLES[load.table]}, {load.title}: bytes on the network for each byte"
+            factor = median(runs[OURS], "network_factor")
+            targets.append(Target(what, 0.02, factor, False, "x", "on the loopback interface"))
     return targets

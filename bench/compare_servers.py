@@ -47,16 +47,24 @@ def _over_iscsi(initiator: Path, url: str, pids: Sequence[int], job: Job) -> Res
 
 @contextlib.contextmanager
 def copygate(
-    folder: Path, size: int, initiator: Path | None, build: Build = CURRENT
+    folder: Path,
+    size: int,
+    initiator: Path | None,
+    build: Build = CURRENT,
+    *,
+    deployed: bool = False,
 ) -> Iterator[Contender]:
     """Three replicas with TLS, as if each process had its own machine.
 
-    The client is `initiator` with `copygate iscsi serve`, or else fio with our engine.
+    The client is `initiator` with `copygate iscsi serve`, or else fio with our engine. With
+    `deployed`, it is on the machine of the first replica.
     """
-    stack = SecuredStack(folder, replicas=3, env={"COPYGATE_LOCAL_READS": "off"})
+    stack = SecuredStack(
+        folder, replicas=3, env={"COPYGATE_LOCAL_READS": "on" if deployed else "off"}
+    )
     for daemon in (stack.mds, *stack.chunkservers):
         daemon.argv[0] = str(build.copygate)
-    with over_tcp(stack, str(size)), contextlib.closing(Iscsi(stack)) as gateway:
+    with over_tcp(stack, str(size), deployed=deployed), contextlib.closing(Iscsi(stack)) as gateway:
         pids = [daemon.pid for daemon in (stack.mds, *stack.chunkservers)]
         options = [f"--ioengine={ENGINE}", f"--mds={stack.mds_address}", f"--volume={_VOLUME}"]
         load = partial(fio_with, options, pids=_named(pids), workdir=folder, env=stack.env)
@@ -74,7 +82,7 @@ def copygate(
         def client(job: Job) -> Result:
             before, result = loopback_bytes(), load(job)
             hops = (loopback_bytes() - before) / (result.bytes_per_second * (job.seconds or 1))
-            if job.seconds and hops < (1.9 if initiator else 0.9):
+            if job.seconds and not deployed and hops < (1.9 if initiator else 0.9):
                 raise RuntimeError("the data did not reach the chunkservers over TCP")
             return result
 
@@ -86,10 +94,14 @@ def copygate(
 
 
 @contextlib.contextmanager
-def ceph(folder: Path, size: int, initiator: Path | None) -> Iterator[Contender]:
+def ceph(
+    folder: Path, size: int, initiator: Path | None, *, deployed: bool = False
+) -> Iterator[Contender]:
     """The client is `initiator` with tgtd's rbd backing store, or else fio with its rbd engine."""
     with contextlib.ExitStack() as running:
         cluster = running.enter_context(TunedCeph(folder, osd_mib=(size >> 20) + 3072))
+        if deployed:
+            cluster.read_locally()
         image = cluster.create_image(size)
         pids = [daemon.pid for daemon in (cluster.mon, *cluster.osds)]
         options = ["--ioengine=rbd", f"--clientname={USER}", f"--pool={POOL}"]

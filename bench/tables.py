@@ -20,13 +20,14 @@ import chart
 import pairs
 from block_loads import ALONE, NBDKIT, OURS, TGTD, Results, median
 from chaos.availability.table import FAULTS
-from compare_loads import CEPH, ENGINE, ISCSI, LOADS, PLUGIN, PUBLISHED, TABLES
+from compare_loads import CEPH, DEPLOYED_ISCSI, ENGINE, ISCSI, LOADS, PLUGIN, PUBLISHED, TABLES
 from publication import CATCH_UP, PAUSES, Publication, RefusalError, mean, read_reports
 
 ROOT = Path(__file__).resolve().parents[1]
 _MANUAL, _CHART = "docs/performance.md", "docs/images/against-ceph.svg"
 _METHODS = "docs/internals/benchmarks.md"
 _README_LOADS = ("read-1m-8", "read-4k-32", "write-1m-8", "write-4k-32", "mixed-8k-16")
+_DEPLOYED = "deployed"
 _RATIO = "Ratio (95 %)"
 _HEADS = {"p99_ms": "p99, ms", "cpu_us": "CPU, µs", "memory_mib": "Memory, MiB"}
 
@@ -63,7 +64,8 @@ def _comparison(results: Results, peer: str, part: str = "") -> str:
     figures = ["p99_ms"] if peer == ALONE else [*_HEADS]
     rows = [
         [
-            f"{TABLES[LOADS[key].table]}: " * (peer == ALONE) + LOADS[key].title,
+            f"{TABLES[LOADS[key].table]}: " * (peer == ALONE or part == _DEPLOYED)
+            + LOADS[key].title,
             *_rates(results, key, peer),
             *(
                 " / ".join(_number(median(results[key][side], figure)) for side in (OURS, peer))
@@ -84,7 +86,12 @@ def _summary(results: Results) -> str:
         return min(_keys(peer), key=lambda key: _ratio(results, key, peer).value), peer
 
     chosen = [(f"{ISCSI}-{name}", CEPH) for name in _README_LOADS]
-    chosen += [worst(CEPH), worst(TGTD), (f"{PLUGIN}-write-4k-32", NBDKIT)]
+    chosen += [
+        (f"{DEPLOYED_ISCSI}-uncached-1m-8", CEPH),
+        worst(CEPH),
+        worst(TGTD),
+        (f"{PLUGIN}-write-4k-32", NBDKIT),
+    ]
     rows = []
     for key, peer in dict.fromkeys(chosen):
         ours, *others = _rates(results, key, peer)
@@ -156,6 +163,7 @@ def render(found: Publication, root: Path) -> dict[str, str]:
         "method": _method(found),
         "ceph-iscsi": _comparison(results, CEPH, ISCSI),
         "ceph-engine": _comparison(results, CEPH, ENGINE),
+        "deployed": _comparison(results, CEPH, _DEPLOYED),
         "tgtd": _comparison(results, TGTD),
         "nbdkit": _comparison(results, NBDKIT),
         "neighbours": _comparison(results, ALONE),

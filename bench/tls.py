@@ -29,15 +29,19 @@ _LOADS = {
 
 
 @contextlib.contextmanager
-def over_tcp(stack: Stack, size: str = "1G") -> Iterator[None]:
-    """Runs `stack` as if each process had a machine of its own.
+def over_tcp(stack: Stack, size: str = "1G", *, deployed: bool = False) -> Iterator[None]:
+    """Runs `stack` as if each process had a machine of its own. With `deployed`, the clients share
+    the first chunkserver's.
 
-    A chunkserver offers a Unix socket to callers on its machine, unless the name is taken.
+    A chunkserver offers Unix sockets to callers on its machine, unless their names are taken.
     """
     with contextlib.ExitStack() as held:
         for port in stack.chunkserver_ports:
             taken = held.enter_context(socket.socket(socket.AF_UNIX))
             taken.bind(f"\0copygate-rpc/127.0.0.1:{port}")
+        for port in stack.chunkserver_ports[1:] if deployed else ():
+            taken = held.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET))
+            taken.bind(f"\0copygate/127.0.0.1:{port}")
         held.enter_context(stack)
         stack.create_volume("bench", size)
         yield

@@ -98,7 +98,7 @@ def test_row_has_the_rates_their_interval_and_the_costs_of_both_sides(report, pu
     ratio = "3.15 (2.88\N{EN DASH}3.43)"
     assert f"32 | 3,150 | 1,000 | {ratio} | 2.00 / 12.3 | 30.0 / 150 | 100 / 4,320 |\n" in manual
     assert f"TLS: 4 KiB cached random read, depth 32 | 3,150 | Ceph RBD | 1,000 | {ratio}" in readme
-    assert "took 0.06 cores during Ceph's turns, and 0.02 during" in manual
+    assert "took 0.05 cores during Ceph's turns, and 0.02 during" in manual
     assert "| Chunkserver | 0.1 | 1.0 | 2.0 | 3.0 |" in (tmp_path / METHODS).read_text()
     assert manual.count("0123abcd") == 1
     assert publish(report) == [manual, readme, chart]
@@ -109,7 +109,7 @@ def test_readme_and_chart_show_the_worst_losses(report, publish):
     report["compared"]["against-ceph-iscsi-write-1m-8"]["tgtd on a file"] = runs(*[1e4] * 4)
     _, readme, chart = publish(report)
     rows = re.findall(r"^\| (.+) \| ([\d.]+) \(.+\) \|$", readme, re.MULTILINE)
-    assert len(rows) == 8
+    assert len(rows) == 9
     (ceph, ceph_ratio), (tgtd, tgtd_ratio) = (row for row in rows if row[1] != "2.00")
     assert re.fullmatch(r"fio engine, .* uncached \| 250 \| Ceph RBD \| 1,000", ceph)
     assert re.fullmatch(r"iSCSI, .* overwrite, depth 8 \| 2,000 \| tgtd on a file \| 10,000", tgtd)
