@@ -51,14 +51,14 @@ static bool shows_present(const struct cg_chunk *chunk, uint64_t snapshot, uint3
 
 // The replica may have had changes after `held->index` too, as after a state copy. They were
 // committed before this read arrived, so they are in the record.
-bool cg_held_is_current(const struct cg_read *read, uint32_t first, uint32_t count) {
-    const struct cg_held *held = &read->query.held;
-    const struct cg_chunk *chunk = read->chunk;
+bool cg_held_is_current(const struct cg_chunk *chunk, const struct cg_query *query, uint32_t first,
+                        uint32_t count) {
+    const struct cg_held *held = &query->held;
     const struct cg_copyset *copyset = chunk->copyset;
     return held->leader == leader_of(copyset) && held->index <= cg_copyset_delivered(copyset) &&
            copyset->changes.last == cg_copyset_delivered(copyset) &&
            (cg_changes_none_since(&copyset->changes, chunk->id, held->index, first, count) ||
             CG_DEFECT(HELD_THOUGH_CHANGED)) &&
-           shows_present(chunk, read->query.snapshot, first, count) &&
+           shows_present(chunk, query->snapshot, first, count) &&
            held->digest == digest_of(chunk->slot, first, count);
 }

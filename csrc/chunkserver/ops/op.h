@@ -159,6 +159,10 @@ void cg_store_read(struct cg_store *store, const struct cg_query *query);
 // long as the chunk's slot keeps its version (base/local_map.h).
 bool cg_held_describe(struct cg_chunk *chunk, uint32_t first, uint32_t count, struct cg_held *out);
 
+// On a leader that may answer the query now: whether the blocks that it holds are the answer.
+bool cg_held_is_current(const struct cg_chunk *chunk, const struct cg_query *query, uint32_t first,
+                        uint32_t count);
+
 // Reports that a client reads from this disk, so that background work yields.
 void cg_ops_note_reader(struct cg_store *store);
 

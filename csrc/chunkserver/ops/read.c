@@ -201,7 +201,8 @@ static bool try_read(struct cg_read *read) {
         return true;
     }
     bool wants_data = read->query.kind == CG_READ_DATA && count > 0;
-    if (wants_data && (read->query.held.leader == 0 || !cg_held_is_current(read, first, count))) {
+    if (wants_data &&
+        (read->query.held.leader == 0 || !cg_held_is_current(chunk, &read->query, first, count))) {
         read_data(read, first, count);
     } else {
         answer_status(read, first, count, wants_data);

@@ -188,10 +188,6 @@ void cg_fair_gate_wake(struct cg_ops *ops);
 // Ends the copyset's waiting operations.
 void cg_fair_gate_fail(const struct cg_copyset *copyset, cg_status status);
 
-// ---- held.c
-// Whether the blocks that the query holds are what the read would return.
-bool cg_held_is_current(const struct cg_read *read, uint32_t first, uint32_t count);
-
 // ---- await_repair.c
 // The request has met damage: of blocks, or of the chunk's metadata. True if it waits now until
 // that is repaired, without its range or chunk; false: it has to end with `status`.

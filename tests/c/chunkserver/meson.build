@@ -3,13 +3,13 @@
 # What several tests share is compiled once. They link the objects, which replace those of the product.
 simdisk_sources = files('simdisk.c', 'simdisk_failure.c', 'simdisk_medium.c', 'simdisk_refusal.c')
 common = static_library('test-common', simdisk_sources,
-  'large_buffers.c', 'replicamodel.c', 'simreactor.c', 'simstore.c', 'storemodel.c', 'walmodel.c',
+  'large_buffers.c', 'replicaheld.c', 'replicamodel.c', 'simreactor.c', 'simstore.c', 'storemodel.c', 'walmodel.c',
   dependencies: [recovery_dep, cmocka_dep])
 simdisk = common.extract_objects(simdisk_sources)
 # A simulated disk, and a reactor with a clock of its own.
 sim = [simdisk, common.extract_objects('large_buffers.c', 'simreactor.c')]
 wal_sim = [sim, common.extract_objects('walmodel.c')]
-replicamodel = common.extract_objects('replicamodel.c')
+replicamodel = common.extract_objects('replicaheld.c', 'replicamodel.c')
 simstore = common.extract_objects('simstore.c')
 storemodel = common.extract_objects('storemodel.c')
 

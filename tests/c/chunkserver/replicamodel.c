@@ -725,6 +725,9 @@ static void tell_of_snapshots(struct replicamodel *model) {
 }
 
 void model_turn(struct replicamodel *model) {
+    if (++model->turns % 8 == 0) {
+        model_read_replicas(model);
+    }
     tell_of_snapshots(model);
     unsigned at = (unsigned)model_pick(model, MEMBERS);
     struct member *member = &model->member[at];
@@ -789,7 +792,7 @@ static void fill(uint8_t *block, uint64_t stamp, unsigned chunk, unsigned at) {
     }
 }
 
-static bool holds(const uint8_t *block, uint64_t stamp, unsigned chunk, unsigned at) {
+bool model_holds(const uint8_t *block, uint64_t stamp, unsigned chunk, unsigned at) {
     uint8_t expected[CG_BLOCK_SIZE] = {0};
     if (stamp != 0) {
         fill(expected, stamp, chunk, at);
@@ -1170,7 +1173,7 @@ static void was_read(void *user, const struct cg_read_result *result) {
                          ? reading->snapshot->expected[reading->chunk][reading->block]
                          : reading->model->expected[reading->chunk][reading->block];
     if (result->status == CG_STATUS(SUCCESS)) {
-        reading->right = holds(result->data, stamp, reading->chunk, reading->block);
+        reading->right = model_holds(result->data, stamp, reading->chunk, reading->block);
         const struct cg_chunk *chunk = cg_chunk_find(reading->copyset, reading->chunk);
         reading->metadata = (struct cg_chunk_info){.id = chunk->id,
                                                    .sn = chunk->sn,

@@ -70,6 +70,7 @@ struct replicamodel {
     uint64_t random;
     uint64_t seed;
     uint64_t now;
+    uint64_t turns;
     struct member member[MEMBERS];
     bool cut[MEMBERS][MEMBERS];
     struct cg_list network;
@@ -164,6 +165,11 @@ cg_status model_look_back(struct replicamodel *model, unsigned at, unsigned snap
 
 // ---- Checks
 
+// Whether a block has the content of this stamp.
+bool model_holds(const uint8_t *block, uint64_t stamp, unsigned chunk, unsigned at);
+// Some blocks of each follower's files: what the leader would confirm must be right
+// (replicaheld.c).
+void model_read_replicas(struct replicamodel *model);
 // What the scrub compares of a member's chunk.
 uint64_t model_digest(struct replicamodel *model, unsigned at, unsigned chunk);
 // All members that are up have applied all, and have the same: what is expected.
