@@ -5,7 +5,7 @@ bytes, ranges are in order and do not overlap."""
 import json
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import NamedTuple, Protocol
 
 PIECE = 4 << 20
@@ -106,17 +106,26 @@ def cut(ranges: Iterable[Range], length: int = PIECE) -> Iterator[tuple[Part, ..
 def without(pieces: Sequence[Piece], changed: Iterable[Range]) -> tuple[list[Piece], list[Range]]:
     """What of the pieces is still right when these ranges have changed; and what else is to be
     read, because too little of its piece would be left."""
-    left: dict[int, list[Part]] = defaultdict(list)
-    for part, number in _outside(pieces, changed):
-        left[number].append(part)
     kept, worn = [], []
-    for number, parts in left.items():
-        piece = pieces[number]
-        if sum(part.length for part in parts) * WORN < piece.length:
-            worn += [(part.offset, part.length) for part in parts]
+    for piece in remaining(pieces, changed):
+        if sum(part.length for part in piece.parts) * WORN < piece.length:
+            worn += [(part.offset, part.length) for part in piece.parts]
         else:
-            kept.append(Piece(piece.name, piece.stored, piece.length, tuple(parts)))
+            kept.append(piece)
     return kept, sorted(worn)
+
+
+def remaining(pieces: Sequence[Piece], ranges: Iterable[Range]) -> list[Piece]:
+    """The pieces that have parts outside of the ranges, with only those parts."""
+    left: dict[int, list[Part]] = defaultdict(list)
+    for part, number in _outside(pieces, ranges):
+        left[number].append(part)
+    return [replace(pieces[number], parts=tuple(parts)) for number, parts in left.items()]
+
+
+def covered(pieces: Iterable[Piece]) -> list[Range]:
+    """The ranges of the volume that the pieces have."""
+    return union((part.offset, part.length) for piece in pieces for part in piece.parts)
 
 
 def _outside(pieces: Sequence[Piece], changed: Iterable[Range]) -> Iterator[tuple[Part, int]]:

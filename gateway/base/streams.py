@@ -38,7 +38,7 @@ def parallel[Item, Result](
     with workers(function, streams) as submit:
         for item in items:
             waiting.append(submit(item))
-            if len(waiting) > 2 * streams:
+            while waiting and (len(waiting) > 2 * streams or waiting[0].done()):
                 yield waiting.popleft().result()
         while waiting:
             yield waiting.popleft().result()

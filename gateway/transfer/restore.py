@@ -8,7 +8,8 @@ import contextlib
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-from gateway.backup.layout import Piece, Range, intersection, union
+from gateway.backup import assemble
+from gateway.backup.layout import Piece, Range, covered, intersection, union
 from gateway.backup.serve import Content
 from gateway.base.streams import parallel
 from gateway.client._capabilities import Capability
@@ -80,7 +81,7 @@ class Restore:
         self._check_size()
         content = Content(self.source, self.pieces)
         block_size = self._new_block_size(block_size, content)
-        data = union((part.offset, part.length) for piece in self.pieces for part in piece.parts)
+        data = covered(self.pieces)
         monitor.check()  # opening the volume may fence its client
         with (
             session.core() as client,
@@ -142,19 +143,9 @@ class Restore:
                 self.monitor.check()
 
     def _write(self, volume: Volume) -> int:
-        """Goes by pieces and not by offsets, so that each object is fetched once."""
+        def write(data: bytes | memoryview, offset: int) -> int:
+            return rollback.write_differences(volume, bytes(data), offset)
 
-        def write(piece: Piece) -> int:
-            content = self.source.content(piece)
-            return sum(
-                rollback.write_differences(volume, content[start : start + length], offset)
-                for offset, length, start in piece.parts
-            )
-
-        written = 0
-        # Closing stops the threads before the volume is closed.
-        with contextlib.closing(parallel(write, self.pieces, self.streams)) as lengths:
-            for count, length in enumerate(lengths, 1):
-                written += length
-                self.monitor.report("restore", 100 * count // len(self.pieces), 100, "percent")
-        return written
+        return assemble.restore(
+            self.pieces, self.source.content, write, streams=self.streams, monitor=self.monitor
+        )

@@ -4,9 +4,11 @@ and writes it where the volume still has nothing."""
 
 import asyncio
 import contextlib
+import itertools
 import threading
 from collections.abc import Callable, Iterator, Sequence
 
+from gateway.backup import assemble, layout
 from gateway.backup.guard import ALL_VOLUMES, Guard
 from gateway.backup.serve import Content, Server
 from gateway.base.loop import wait
@@ -27,9 +29,9 @@ from gateway.rpc.endpoint import UNIX_PORT, Endpoint, parse_endpoint
 from gateway.rpc.resolve import published
 from gateway.security.identity import ANY, Identity, find
 from gateway.unfinished import BACKUP_SOURCE, RESTORE
-from gateway.volumes import namespace
+from gateway.volumes import namespace, scanning
 from gateway.volumes.names import volume_path
-lazy from gateway.backup.layout import Piece, Source
+lazy from gateway.backup.layout import Piece, Range, Source
 lazy from gateway.backup.records import Backup
 lazy from gateway.backup.salvage import DAMAGE_HINT, Salvage
 lazy from gateway.base.progress import Monitor
@@ -38,6 +40,8 @@ lazy from gateway.core import Volume
 
 POLL_S = 0.2
 LOOKUP_TIMEOUT_S = 2.0
+_REGION = 64 << 20
+"""The ranges that begin between two multiples of this share a query for their status."""
 
 
 def restore_lazily(
@@ -90,9 +94,6 @@ def copy_missing(
     pieces = source.pieces(backup.id)
     content = Content(source, pieces)
 
-    def report(done: int) -> None:
-        monitor.report("restore", done, 100, "percent")
-
     with (
         _guarding(session, path, endpoint) as guard,
         (server := Server(content, path, lambda: _SharedMds(session), guard)).serving(
@@ -116,7 +117,7 @@ def copy_missing(
         ):
             if on_open is not None:
                 on_open()
-            written = _fill(content, pieces, opened, streams, report, salvage)
+            written = _fill(content, pieces, opened, streams, monitor, salvage)
         # Renamed first, because a detached volume no longer records its backup.
         if final != path:
             namespace.rename(session, path, final, own_id=volume.id)
@@ -207,33 +208,48 @@ def _fill(  # noqa: PLR0917
     pieces: Sequence[Piece],
     volume: Volume,
     streams: int,
-    report: Callable[[int], None],
+    monitor: Monitor,
     salvage: Salvage | None,
 ) -> int:
-    def write(piece: Piece) -> int:
-        missing = [
-            (extent.offset, extent.length, part.start + extent.offset - part.offset)
-            for part in piece.parts
-            for extent in volume.block_status(part.length, part.offset)
-            if extent.inherited
-        ]
+    def fetch(piece: Piece) -> bytes | None:
         try:
-            data = memoryview(content.piece(piece) if missing else b"")
+            return content.piece(piece)
         except (NotFoundError, StorageError) as error:
-            if salvage is None:
+            # A client may have overwritten the damaged ranges meanwhile.
+            lost = _missing(volume, [piece], 1, scanning.QUIET)
+            if lost and salvage is None:
                 error.hint = DAMAGE_HINT
                 raise
-            # The ranges stay missing, so a resumed restore reports them too.
-            salvage.skip((offset, length) for offset, length, _ in missing)
-            return 0
-        for offset, length, start in missing:
-            volume.write_missing(data[start : start + length], offset)
-        return sum(length for _, length, _ in missing)
+            if lost and salvage is not None:
+                # The ranges stay missing, so a resumed restore reports them too.
+                salvage.skip(layout.covered(lost))
+            return None
 
-    written = 0
+    def write(data: bytes | memoryview, offset: int) -> int:
+        volume.write_missing(data, offset)
+        return len(data)
+
+    missing = _missing(volume, pieces, streams, monitor)
+    done = assemble.size(pieces) - assemble.size(missing)
+    return assemble.restore(missing, fetch, write, streams=streams, monitor=monitor, done=done)
+
+
+def _missing(
+    volume: Volume, pieces: Sequence[Piece], streams: int, monitor: Monitor
+) -> list[Piece]:
+    """The pieces without what a client or an interrupted restore has written or trimmed."""
+
+    def present_in(span: Range) -> list[Range]:
+        extents = volume.block_status(span[1], span[0])
+        return [(extent.offset, extent.length) for extent in extents if not extent.inherited]
+
+    parts = sorted(part for piece in pieces for part in piece.parts)
+    regions = (list(g) for _, g in itertools.groupby(parts, lambda part: part.offset // _REGION))
+    spans = [(r[0].offset, r[-1].offset + r[-1].length - r[0].offset) for r in regions]
+    present: list[Range] = []
     # Closing stops the threads before the volume is closed.
-    with contextlib.closing(parallel(write, pieces, streams)) as lengths:
-        for count, length in enumerate(lengths, 1):
-            written += length
-            report(100 * count // len(pieces))
-    return written
+    with contextlib.closing(parallel(present_in, spans, streams)) as found:
+        for count, ranges in enumerate(found, 1):
+            present += ranges
+            scanning.report(monitor, count * _REGION, len(spans) * _REGION)
+    return layout.remaining(pieces, present)
