@@ -6,9 +6,10 @@ clone still has nothing. The clone's writer is not disturbed.
 """
 
 import dataclasses
+import itertools
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 from gateway import cancellation
@@ -17,17 +18,21 @@ from gateway.base.progress import Monitor, NoticeCallback, ProgressCallback
 from gateway.base.session import Session
 from gateway.base.streams import Rate, parallel
 from gateway.base.timeouts import STORE_TIMEOUT
-from gateway.errors import InvalidArgumentError
+from gateway.errors import InvalidArgumentError, StorageError
 from gateway.units import parse_size
 from gateway.volume_rules import Operation
-from gateway.volumes import namespace, permission
+from gateway.volumes import namespace, permission, snapshots
 from gateway.volumes.names import torn_warning, volume_path
+lazy from gateway.volumes.scanning import Range
 
 PIECE = 1 << 20
 """Bytes that are read and written at a time."""
+GAP_MAX = 32 << 10
+"""Writing so many bytes of the clone's own data again is cheaper than another request."""
 PARALLEL = 8
 POLL_S = 0.2
 LET_GO_S = 60
+_ZEROS = bytes(4096)
 
 
 @dataclass(frozen=True)
@@ -130,25 +135,66 @@ def copy_missing(session: Session, path: str, rate: int, monitor: Monitor) -> tu
     ):
         info = volume.info()
 
-        def pieces() -> Iterator[tuple[int, int]]:
-            monitor.report("flatten", 0, info.size)
+        # A snapshot would keep a second copy of the clone's blocks that are written again.
+        gap_max = 0 if snapshots.of_volume(session, path) else GAP_MAX
+
+        def inherited() -> Iterator[Range]:
             for extent in volume.data_extents(info.size, 0):
                 monitor.check()
-                end = extent.offset + extent.length if extent.inherited else extent.offset
-                for offset in range(extent.offset, end, PIECE):
-                    length = min(PIECE, end - offset)
-                    pace.take(length)
-                    monitor.report("flatten", offset, info.size)
-                    yield offset, length
+                if extent.inherited:
+                    yield extent.offset, extent.length
 
-        def copy(piece: tuple[int, int]) -> int:
-            offset, length = piece
-            volume.write_missing(volume.pread(length, offset), offset)
-            return length
+        def paced() -> Iterator[list[Range]]:
+            monitor.report("flatten", 0, info.size)
+            for window in windows(inherited(), gap_max):
+                pace.take(sum(window[-1]) - window[0][0])
+                monitor.report("flatten", window[0][0], info.size)
+                yield window
 
-        copied = sum(parallel(copy, pieces(), PARALLEL))
+        def copy(window: list[Range]) -> int:
+            start, end = window[0][0], sum(window[-1])
+            try:
+                for data, offset in writes(window, volume.pread(end - start, start)):
+                    volume.write_missing(data, offset)
+            except StorageError as error:
+                if len(window) == 1 or error.context.get("errno") != "EBADMSG":
+                    raise
+                return sum(copy([one]) for one in window)  # the bad block may be the clone's
+            return sum(length for _, length in window)
+
+        copied = sum(parallel(copy, paced(), PARALLEL))
         monitor.report("flatten", info.size, info.size)
         return copied, info.volume_id
+
+
+def windows(ranges: Iterable[Range], gap_max: int) -> Iterator[list[Range]]:
+    """Cuts the ranges at the multiples of PIECE, and groups those at most `gap_max` bytes apart."""
+    window: list[Range] = []
+    for start, length in ranges:
+        cuts = range(start - start % PIECE + PIECE, start + length, PIECE)
+        for offset, end in itertools.pairwise((start, *cuts, start + length)):
+            if window and (
+                offset - sum(window[-1]) > gap_max or offset // PIECE != window[0][0] // PIECE
+            ):
+                yield window
+                window = []
+            window.append((offset, end - offset))
+    if window:
+        yield window
+
+
+def writes(window: Sequence[Range], data: bytes) -> Iterator[tuple[bytes, int]]:
+    """The data and offsets that store a window, which reads as `data`.
+
+    A write includes the gaps, where the clone keeps its own blocks. It would allocate a block that
+    is a hole or was trimmed, so it ends before a gap with a block of zeros.
+    """
+    base = start = window[0][0]
+    for before, (offset, _) in itertools.pairwise(window):
+        if data.find(_ZEROS, sum(before) - base, offset - base) >= 0:
+            yield data[start - base : sum(before) - base], start
+            start = offset
+    yield data[start - base :], start
 
 
 def let_go(session: Session, path: str, volume_id: int, monitor: Monitor) -> None:
