@@ -22,6 +22,7 @@ from gateway.backup.records import Backup, Plan
 from gateway.backup.seal import Seal
 from gateway.backup.store import ArchivedError, Found
 from gateway.backup.target import Target
+from gateway.base.streams import parallel
 from gateway.errors import (
     BusyError,
     InvalidArgumentError,
@@ -39,6 +40,8 @@ OBJECT_MAX = 1 << 32
 _RELEASED = 0
 """The process ID in the plan of a backup whose writer has stopped."""
 _CLAIM = "cluster_"
+_STREAMS = 16
+"""Concurrent requests for records and listings. In a bucket, each takes a round trip."""
 
 
 class SupersededError(BusyError, StorageError):
@@ -60,6 +63,8 @@ class Repository:
         self.target = target
         self.seal = Seal(key)
         self.damage = Damage(target)
+        self._records: dict[Found, Backup] = {}
+        """What `backups` has read. A record never changes, and each backup needs all of them."""
         self.id, self.is_new = open_target(
             target, self.seal, create=create, no_encryption=no_encryption
         )
@@ -89,25 +94,34 @@ class Repository:
 
     def ids(self) -> list[str]:
         """The names of the backups that are there and not marked as deleted, in their order."""
-        deleted = self.names("deleted")  # first: a mark goes after its backup
-        return sorted(self.names("backups") - deleted)
+        return list(self._kept())
 
     def backups(self) -> list[Backup]:
         """Those that are there and not marked as deleted, oldest first. A damaged record hides that
         backup alone, which is logged."""
-        found = []
-        for name in self.ids():
-            record = f"backups/{name}"
-            try:
-                sealed = self.target.get(record)
-            except NotFoundError:  # it is being deleted
-                continue
-            try:
-                found.append(self._parsed(record, sealed, Backup))
-            except StorageError as error:
-                log.warning("skipping backup %s: %s", name, error)
+        listed, known = self._kept().values(), self._records
+        new = [one for one in listed if one not in known]
+        read = dict(zip(new, parallel(self._readable, new, _STREAMS), strict=True))
+        records = {one: backup for one in listed if (backup := known.get(one) or read[one])}
+        self._records = records
         origins = [one.name for one in ours(self.target, "history")]
-        return in_order(history.with_origins(found, origins), datetime.now(UTC))
+        return in_order(history.with_origins(list(records.values()), origins), datetime.now(UTC))
+
+    def _kept(self) -> dict[str, Found]:
+        deleted = self.names("deleted")  # first: a mark goes after its backup
+        listed = self._by_id("backups")
+        return {name: listed[name] for name in sorted(listed.keys() - deleted)}
+
+    def _readable(self, record: Found) -> Backup | None:
+        try:
+            sealed = self.target.get(record.name)
+        except NotFoundError:  # it is being deleted
+            return None
+        try:
+            return self._parsed(record.name, sealed, Backup)
+        except StorageError as error:
+            log.warning("skipping backup %s: %s", owner(record.name), error)
+            return None
 
     def backup(self, name: str) -> Backup:
         """A backup by its name, without its origin. Raises NotFoundError."""
@@ -120,7 +134,10 @@ class Repository:
     def lost(self, pieces: Sequence[layout.Piece]) -> set[str]:
         """The names of those that are missing, archived or known to be damaged."""
         writers = {piece.name.partition("/")[0] for piece in pieces}
-        listed = {f.name: f for name in writers for f in ours(self.target, f"pieces/{name}")}
+        listings = parallel(
+            lambda name: list(ours(self.target, f"pieces/{name}")), writers, _STREAMS
+        )
+        listed = {found.name: found for listing in listings for found in listing}
         whole = {
             piece.name: found
             for piece in pieces

@@ -2,6 +2,7 @@
 """Which backups a target lists, selects and prunes, despite other users, clusters and clocks."""
 
 import os
+import threading
 import time
 from dataclasses import asdict, fields
 from pathlib import Path
@@ -9,6 +10,7 @@ from pathlib import Path
 import pytest
 from support.backup_records import add, backup_id, record
 from support.tools import copygate
+from support.waiting import LIMIT_S
 
 from gateway.api.backups import Backups
 from gateway.backup.about import ABOUT
@@ -206,3 +208,22 @@ def test_max_age_fails_without_current_backup(repository: Repository, tmp_path: 
     check(0, "--volume", "v")
     add(repository, record(4, today - 3, volume_uuid="theirs"), "bb")
     assert backup_id(4) in check(1, "--volume", "v")
+
+
+def test_records_are_read_concurrently_and_once(repository, monkeypatch):
+    for number in range(1, 9):
+        add(repository, record(number), cluster=None)
+    get, together, read = repository.target.get, threading.Barrier(8, timeout=LIMIT_S), []
+
+    def counted(name):
+        read.append(name)
+        together.wait()
+        return get(name)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(repository.target, "get", counted)
+        assert repository.backups() == repository.backups()
+    assert len(read) == 8
+    add(repository, record(9))
+    repository.mark_deleted([backup_id(1)])
+    assert [one.id for one in repository.backups()] == [backup_id(n) for n in range(2, 10)]
