@@ -87,7 +87,7 @@ def describe(session: Session, path: str) -> ExportConnections:
     """Asks only the MDS, which applies the caller's role and scope."""
     reply = session.call(logins_request(path))
     entry = export_state.find_export(reply.exports, path)
-    export = export_state.describe(session, entry, None, reply.gateways)
+    [export] = export_state.describe(session, [entry], None, reply.gateways)
     known = {gateway.gateway for gateway in export.gateways if gateway.sessions is not None}
     logins = {
         report.gateway: target.logins

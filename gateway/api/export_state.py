@@ -1,9 +1,11 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Describes iSCSI exports: the MDS's records, and how the gateways serve them."""
 
+import asyncio
 import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
+from itertools import islice
 from typing import Any
 
 from gateway.base.results import NOT_IN_JSON, OMIT_IF_NONE
@@ -14,8 +16,11 @@ from gateway.iscsi import accounts
 from gateway.proto.export_pb2 import ExportEntry, GatewayReport
 from gateway.proto.iscsi_pb2 import ExportLun, ExportRecord, GatewayPortals, LunState
 from gateway.volumes import namespace
+lazy from gateway.client.mds import MdsClient
 
 AWAY_MS = paths.SILENCE_S * 1000
+_QUERIES_MAX = 32
+"""So many logical units are looked up at the same time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,13 +124,22 @@ def find_export(entries: Sequence[ExportEntry], path: str) -> ExportEntry:
 
 def describe(
     session: Session,
+    entries: Sequence[ExportEntry],
+    here: dict[str, Any] | None,
+    reports: Sequence[GatewayReport],
+) -> list[Export]:
+    """`here` is the status that the local gateway returned, if one runs."""
+    found = iter(session.run(lambda mds: _luns(mds, [u for e in entries for u in e.record.luns])))
+    return [_export(e, tuple(islice(found, len(e.record.luns))), here, reports) for e in entries]
+
+
+def _export(
     entry: ExportEntry,
+    luns: tuple[ExportedLun, ...],
     here: dict[str, Any] | None,
     reports: Sequence[GatewayReport],
 ) -> Export:
-    """`here` is the status that the local gateway returned, if one runs."""
     record = entry.record
-    luns = tuple(_lun(session, lun) for lun in record.luns)
     gateways = (_gateway(record.iqn, one, here, reports) for one in record.gateways)
     if record.floating:
         running = {one.gateway: one.targets for one in reports if is_running(one)}
@@ -188,15 +202,25 @@ def _gateway(
     return replace(found, state="not served", reason=target.reason or None)
 
 
-def _lun(session: Session, lun: ExportLun) -> ExportedLun:
+async def _luns(mds: MdsClient, luns: Sequence[ExportLun]) -> list[ExportedLun]:
+    slots = asyncio.Semaphore(_QUERIES_MAX)
+
+    async def query(lun: ExportLun) -> ExportedLun:
+        async with slots:
+            return await _lun(mds, lun)
+
+    return await asyncio.gather(*map(query, luns))
+
+
+async def _lun(mds: MdsClient, lun: ExportLun) -> ExportedLun:
     shares = lun.read_only or not lun.exclusive
     found = ExportedLun(lun.lun, lun.volume, lun.block_size or 512, lun.read_only, shared=shares)
     try:
-        volume = namespace.get(session, lun.volume)
+        volume = namespace.as_volume(await mds.info(lun.volume), lun.volume)
         found = replace(found, size=volume.size)
         if lun.read_only:  # every gateway serves it
             return found
-        _, shared = session.run(lambda mds: mds.shared_state(lun.volume))
+        _, shared = await mds.shared_state(lun.volume)
         state = LunState.FromString(shared)
         active, epoch = state.active_gateway or None, state.active_epoch
     except NotFoundError:

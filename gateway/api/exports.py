@@ -375,7 +375,7 @@ class Exports:
         session = self._session
         reply = session.call(ex.ListExportsRequest())
         entries, reports = reply.exports, reply.gateways
-        exports = tuple(export_state.describe(session, entry, here, reports) for entry in entries)
+        exports = tuple(export_state.describe(session, entries, here, reports))
         if here is None:
             running = any(map(export_state.is_running, reports))
             return ExportList(None, exports, others_running=running)

@@ -26,7 +26,11 @@ def entry(session: Session, name: str) -> Volume:
 
 def get(session: Session, name: str) -> Volume:
     """A volume. Raises NotFoundError; InvalidArgumentError when it is a folder."""
-    volume = entry(session, name)
+    return as_volume(entry(session, name), name)
+
+
+def as_volume(volume: Volume, name: str) -> Volume:
+    """Returns the entry. Raises InvalidArgumentError if it is a directory."""
     if volume.is_folder:
         raise InvalidArgumentError(
             "the path is a directory, not a volume", context={"path": volume_path(name)}

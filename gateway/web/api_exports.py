@@ -64,7 +64,7 @@ def list_exports(user: User, selection: Selected) -> Page[export_state.Export]:
         reply.exports,
         lambda one: {"iqn": one.record.iqn, "volume": " ".join(u.volume for u in one.record.luns)},
     )
-    items = [export_state.describe(user.session, one, None, reply.gateways) for one in page.items]
+    items = export_state.describe(user.session, page.items, None, reply.gateways)
     return Page(items, page.total, page.offset, page.limit)
 
 
