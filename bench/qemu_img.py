@@ -22,6 +22,8 @@ class Load(NamedTuple):
     size: int
     depth: int
     requests: int
+    step: int | None = None
+    offset: int = 0
 
 
 LOADS = {
@@ -32,10 +34,11 @@ LOADS = {
 
 
 def command(url: str, load: Load) -> list[str]:
-    """Requests of 1 MiB are sequential, and smaller ones are scattered."""
-    step = load.size * (1 if load.size == _MIB else _STRIDE)
+    """Without a step, requests of 1 MiB are sequential, and smaller ones are scattered."""
+    step = load.step or load.size * (1 if load.size == _MIB else _STRIDE)
     words = ["qemu-img", "bench", "-f", "raw", "-t", "none", "-d", str(load.depth)]
     words += ["-s", str(load.size), "-S", str(step), "-c", str(load.requests)]
+    words += ["-o", str(load.offset)]
     return [*words, *(("-w", "--pattern=165") if load.write else ()), url]
 
 

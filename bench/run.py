@@ -24,6 +24,8 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
 
 import block_loads
 import compare_loads
+import everyday_copies
+import everyday_front_ends
 from availability import measure_availability, measure_pair_pauses
 from block import BlockBench
 from catch_up import (
@@ -36,6 +38,7 @@ from checksums import compare_pair_writes, measure_checksums
 from compare import Comparison
 from csi import measure_csi
 from daily import measure_up
+from everyday import Setting
 from filesystem import measure_filesystem, measure_names
 from fio_engine import measure_fio_engine
 from floating import measure_floating
@@ -64,12 +67,23 @@ from tls import judge_tls, measure_tls
 from web_pages import measure_web
 from windows import judge_windows, measure_windows
 
+_EVERYDAY = {
+    "restore": everyday_copies.measure_restore,
+    "flatten": everyday_copies.measure_flatten,
+    "move": everyday_copies.measure_move,
+    "backup-s3": everyday_copies.measure_s3_backups,
+    "nbd-map": everyday_front_ends.measure_map,
+    "unmap": everyday_front_ends.measure_unmap,
+    "misaligned": everyday_front_ends.measure_misaligned,
+    "new-segments": everyday_front_ends.measure_new_segments,
+    "iscsi-list": everyday_front_ends.measure_iscsi_list,
+}
 _PARTS = (*block_loads.PARTS, "random", "sequential", "up", "split", "windows", "images", "limits")
 _PARTS += ("csi", "ceph", "web", "status", "steady", "iscsi-copy", "iscsi-portal", "fio-engine")
 _PARTS += ("fs", "fs-large", "fs-names", "fs-s3", "fs-services", "last-release")
 _PARTS += ("replica-pauses", "replica-failover", "replica-idle", "replica-tls")  # parts of replicas
 _PARTS += ("witness", "witness-pauses", "witness-catch-up", "witness-writes", "catch-up-space")
-_PARTS += ("witness-slow-disk",)
+_PARTS += ("witness-slow-disk", "everyday", *_EVERYDAY)
 _PARTS += ("rpc", "checksums", "rdma", "availability", "floating", "catch-up", *compare_loads.PARTS)
 
 
@@ -158,6 +172,12 @@ def measure_ratios(
     if not only or "steady" in only:
         found += measure_steady(folder, rounds, seconds)
     return found
+
+
+def measure_everyday(setting: Setting, only: set[str]) -> list[Target]:
+    """The part `everyday` as a whole, or some of it."""
+    chosen = (part for part in _EVERYDAY if not only or only & {"everyday", part})
+    return [target for part in chosen for target in _EVERYDAY[part](setting)]
 
 
 def disturbance(details: dict[str, Any]) -> float:
@@ -283,6 +303,9 @@ def main() -> int:
         if replicas := measure_replicas(folder, only, arguments.rounds, sustained, arguments.quick):
             details["replicas"] = replicas
         targets += measure_ratios(folder, arguments.build, only, arguments.rounds, sustained)
+        targets += measure_everyday(
+            Setting(folder, arguments.build, arguments.rounds, arguments.quick), only
+        )
         targets += judge(details) + judge_replicas(replicas) + judge_tls(replicas)
         targets += judge_snapshots(details.get("snapshots", {}))
         targets += judge_windows(details.get("windows", {}))

@@ -3,7 +3,8 @@
 // Load on iSCSI LUNs: fio in Debian is built without its iscsi engine, and iscsi-perf only reads.
 // One session per URL, all driven by one thread; prints one JSON object.
 //
-// Usage: bench_iscsi read|write|rw random|sequential BLOCK[/PARTS] DEPTH SPAN SECONDS URL...
+// Usage: bench_iscsi read|write|rw|unmap random|sequential BLOCK[/PARTS] DEPTH SPAN SECONDS URL...
+//   unmap: a request is one command, which unmaps the first half of each part
 //   rw: 70 % reads; the latencies are those of the writes
 //   BLOCK, SPAN: bytes; DEPTH: requests in flight per session
 //   PARTS: a request is sent as so many commands at once, and ends with the last of them
@@ -26,6 +27,7 @@
 #define SESSIONS_MAX 16
 #define DEPTH_MAX    512U
 #define PARTS_MAX    16U
+#define RANGES_MAX   256U
 // A command that takes longer than this is a failure of the target.
 #define COMMAND_TIMEOUT_S 60
 // Not counted: connections and caches settle.
@@ -52,6 +54,7 @@ struct session {
 };
 
 static unsigned write_percent;
+static bool unmaps;
 static bool random_order;
 static bool once;
 static uint32_t block;
@@ -80,7 +83,7 @@ static void on_done(struct iscsi_context *iscsi, int status, void *data, void *u
     struct scsi_task *task = data;
     struct command *command = user;
     if (status != SCSI_STATUS_GOOD) {
-        fail(command->writes ? "write" : "read", iscsi_get_error(iscsi));
+        fail(unmaps ? "unmap" : command->writes ? "write" : "read", iscsi_get_error(iscsi));
     }
     if (!command->writes && task->residual_status != SCSI_RESIDUAL_NO_RESIDUAL) {
         fail("read", "fewer bytes than asked for");
@@ -121,11 +124,29 @@ static void submit_part(struct command *command, struct scsi_iovec *iov, uint64_
     }
 }
 
+static void submit_unmap(struct command *command, uint64_t first) {
+    struct session *session = command->session;
+    struct unmap_list ranges[RANGES_MAX];
+    uint32_t sectors = block / parts / session->sector;
+    for (unsigned i = 0; i < parts; i++) {
+        ranges[i] = (struct unmap_list){(first + i) * sectors, sectors / 2};
+    }
+    command->unanswered = 1;
+    if (iscsi_unmap_task(session->iscsi, session->lun, 0, 0, ranges, (int)parts, on_done,
+                         command) == NULL) {
+        fail("submit", iscsi_get_error(session->iscsi));
+    }
+}
+
 static void submit(struct command *command) {
     struct session *session = command->session;
     uint64_t first = (random_order ? next_random(session) : session->next++) % blocks * parts;
     command->writes = next_random(session) % 100 < write_percent;
     command->began_ns = cg_now_ns();
+    if (unmaps) {
+        submit_unmap(command, first);
+        return;
+    }
     command->unanswered = parts;
     for (unsigned i = 0; i < parts; i++) {
         submit_part(command, &command->iov[i], (first + i) * (block / parts / session->sector));
@@ -172,6 +193,10 @@ static void begin(struct session *session, unsigned index, unsigned depth) {
     for (unsigned i = 0; i < session->inflight; i++) {
         struct command *command = &session->commands[i];
         command->session = session;
+        if (unmaps) {
+            submit(command);
+            continue;
+        }
         uint8_t *data = aligned_alloc(4096, ((size_t)block + 4095) / 4096 * 4096);
         if (data == NULL) {
             fail("buffers", "no memory");
@@ -228,18 +253,23 @@ static bool choice(const char *text, const char *yes, const char *no) {
 
 int main(int argc, char **argv) {
     if (argc < 8 || argc - 7 > SESSIONS_MAX) {
-        fprintf(stderr, "usage: bench_iscsi read|write|rw random|sequential BLOCK[/PARTS] DEPTH "
-                        "SPAN SECONDS URL...\n");
+        fprintf(stderr, "usage: bench_iscsi read|write|rw|unmap random|sequential BLOCK[/PARTS] "
+                        "DEPTH SPAN SECONDS URL...\n");
         return 2;
     }
-    write_percent = strcmp(argv[1], "rw") == 0 ? 30 : choice(argv[1], "write", "read") ? 100 : 0;
+    unmaps = strcmp(argv[1], "unmap") == 0;
+    if (strcmp(argv[1], "rw") == 0) {
+        write_percent = 30;
+    } else if (unmaps || choice(argv[1], "write", "read")) {
+        write_percent = 100;
+    }
     random_order = choice(argv[2], "random", "sequential");
     char *slash = strchr(argv[3], '/');
     if (slash != NULL) {
         *slash = '\0';
-        parts = (unsigned)number(slash + 1, "PARTS", PARTS_MAX);
+        parts = (unsigned)number(slash + 1, "PARTS", unmaps ? RANGES_MAX : PARTS_MAX);
     }
-    block = (uint32_t)number(argv[3], "BLOCK", 16U << 20);
+    block = (uint32_t)number(argv[3], "BLOCK", (unmaps ? 256U : 16U) << 20);
     unsigned depth = (unsigned)number(argv[4], "DEPTH", DEPTH_MAX);
     blocks = number(argv[5], "SPAN", UINT64_MAX) / block;
     once = strcmp(argv[6], "once") == 0;
