@@ -33,8 +33,10 @@ class Setting:
         """Both functions return a rate in `unit`."""
         turns = {OURS: lambda: {"iops": ours()}, "baseline": lambda: {"iops": baseline()}}
         runs = pairs.take_turns(what, turns, self.rounds, extends=not self.quick)
-        ratio, rates = pairs.ratio(*runs.values()), map(pairs.rate, runs.values())
-        measured = "{:,.0f} to {:,.0f} {}; {:.2f} to {:.2f}".format(*rates, unit, *ratio.interval)
+        ratio, (mine, other) = pairs.ratio(*runs.values()), map(pairs.rate, runs.values())
+        measured = f"{mine:,.0f} to {other:,.0f} {unit}; " + "{:.2f} to {:.2f}".format(
+            *ratio.interval
+        )
         return Target(what, limit, ratio.value, True, "x", measured)
 
 

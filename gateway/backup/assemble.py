@@ -50,7 +50,9 @@ def restore(
         # Closing stops the threads before the caller closes the volume.
         with (
             closing(parallel(fetch, group, streams)) as contents,
-            closing(parallel(write_window, _windows(group, contents), streams)) as results,
+            closing(
+                parallel(write_window, _windows(group, contents), streams, early=True)
+            ) as results,
         ):
             for count, length in results:
                 written += count

@@ -30,15 +30,15 @@ def workers[Result, Item](
 
 
 def parallel[Item, Result](
-    function: Callable[[Item], Result], items: Iterable[Item], streams: int
+    function: Callable[[Item], Result], items: Iterable[Item], streams: int, *, early: bool = False
 ) -> Generator[Result]:
     """The function's results, in order; it runs in so many threads, and never far ahead. The first
-    error ends it."""
+    error ends it. With `early`, a result does not wait until further items have arrived."""
     waiting: deque[Future[Result]] = deque()
     with workers(function, streams) as submit:
         for item in items:
             waiting.append(submit(item))
-            while waiting and (len(waiting) > 2 * streams or waiting[0].done()):
+            if len(waiting) > 2 * streams or (early and waiting[0].done()):
                 yield waiting.popleft().result()
         while waiting:
             yield waiting.popleft().result()
