@@ -113,6 +113,10 @@ void cg_buffer_pool_destroy(struct cg_buffer_pool *pool) {
     free(pool);
 }
 
+size_t cg_buffer_pool_limit(const struct cg_buffer_pool *pool) {
+    return pool->limit_bytes;
+}
+
 size_t cg_buffer_pool_in_use(const struct cg_buffer_pool *pool) {
     return pool->in_use_bytes;
 }

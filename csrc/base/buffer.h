@@ -46,6 +46,9 @@ void cg_buffer_pool_set_reclaim(struct cg_buffer_pool *pool,
 // All buffers must have been released.
 void cg_buffer_pool_destroy(struct cg_buffer_pool *pool);
 
+// The most bytes that it hands out.
+size_t cg_buffer_pool_limit(const struct cg_buffer_pool *pool);
+
 // Bytes handed out at present.
 size_t cg_buffer_pool_in_use(const struct cg_buffer_pool *pool);
 

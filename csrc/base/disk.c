@@ -22,6 +22,7 @@
 #include <sys/uio.h>
 #include <unistd.h>
 
+#include "base/disk_cache.h"
 #include "base/disk_fault.h"
 #include "base/log.h"
 #include "base/quota.h"
@@ -396,6 +397,10 @@ static void disk_submit(struct cg_disk *disk, struct cg_file_op *op) {
     cg_reactor_file(real(disk)->reactor, op);
 }
 
+static void disk_dispatch(struct cg_disk *disk) {
+    cg_reactor_dispatch_files(real(disk)->reactor);
+}
+
 static int disk_space(struct cg_disk *disk, uint64_t *free_bytes, uint64_t *total_bytes) {
     struct statvfs vfs;
     if (fstatvfs(real(disk)->folder, &vfs) < 0) {
@@ -437,7 +442,10 @@ static const struct cg_disk_ops real_disk_ops = {
     .write = disk_write,
     .sync = disk_sync,
     .read_cached = disk_read_cached,
+    .is_cached = cg_disk_is_cached,
+    .prefetch = cg_disk_prefetch,
     .submit = disk_submit,
+    .dispatch = disk_dispatch,
     .space = disk_space,
     .inodes = disk_inodes,
 };

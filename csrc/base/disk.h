@@ -62,8 +62,15 @@ struct cg_disk_ops {
     // Reads what is in the page cache without blocking: bytes, or -EAGAIN when it is not all there.
     int64_t (*read_cached)(struct cg_disk *disk, int handle, const struct iovec *iov, int iovcnt,
                            uint64_t offset);
+    // Whether the page cache has the 4 KiB at `offset`; also true if the file system cannot tell.
+    // A miss may have the effect of `prefetch`.
+    bool (*is_cached)(struct cg_disk *disk, int handle, uint64_t offset);
+    // Begins to read the 4 KiB at `offset` into the page cache, and does not wait for them.
+    void (*prefetch)(struct cg_disk *disk, int handle, uint64_t offset);
     // Asynchronous; op->fd is the handle. See cg_reactor_file.
     void (*submit)(struct cg_disk *disk, struct cg_file_op *op);
+    // See cg_reactor_dispatch_files.
+    void (*dispatch)(struct cg_disk *disk);
     // Bytes free for ordinary use and in all. This and `inodes` respect quotas (quota.h).
     int (*space)(struct cg_disk *disk, uint64_t *free_bytes, uint64_t *total_bytes);
     // Files that can still be made, and in all; 0 in all: the file system has no such limit.

@@ -2,6 +2,7 @@ base_sources = files(
   'buffer.c',
   'crc32c.c',
   'disk.c',
+  'disk_cache.c',
   'disk_fault.c',
   'histogram.c',
   'limit.c',

@@ -279,6 +279,10 @@ static int start_files(struct cg_reactor *reactor) {
     return cg_ring_submit(reactor->ring);
 }
 
+void cg_reactor_dispatch_files(struct cg_reactor *reactor) {
+    (void)start_files(reactor); // the next iteration tries again, and reports the error
+}
+
 // Adds to `count`. 0 or -errno.
 static int run_deferred(struct cg_reactor *reactor, unsigned *count) {
     for (int round = 0; round < DEFERRED_ROUNDS && !cg_list_empty(&reactor->deferred); round++) {

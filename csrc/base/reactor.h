@@ -184,4 +184,8 @@ struct cg_file_op {
 // any order. `op` and its buffers stay valid until `done`.
 void cg_reactor_file(struct cg_reactor *reactor, struct cg_file_op *op);
 
+// Hands the operations that were started to the kernel now, and not after this iteration's other
+// work. It costs a system call, and calls no `done`.
+void cg_reactor_dispatch_files(struct cg_reactor *reactor);
+
 #endif

@@ -47,6 +47,7 @@ store_lib = static_library('copygate-store',
     'copyset/post.c', 'copyset/snapshot_mark.c',
     'chunks/backlog.c', 'chunks/backlog_use.c', 'chunks/bad_blocks.c', 'chunks/block_index.c',
     'chunks/block_read.c', 'chunks/cache.c', 'chunks/descriptors.c',
+    'chunks/file_read.c', 'chunks/read_ahead.c', 'chunks/read_route.c',
     'chunks/direct.c', 'chunks/format.c', 'chunks/load.c', 'chunks/local_share.c', 'chunks/new_file.c',
     'chunks/reserve.c', 'chunks/salvage.c', 'chunks/space.c', 'chunks/unborn.c', 'chunks/versions.c',
     'chunks/versions_copy.c', 'chunks/versions_table.c',
@@ -111,7 +112,7 @@ chunkserver_dep = declare_dependency(
 defect_sources = files(
   'chunks/shadow.c', 'log/bypassed.c', 'chunks/backlog.c', 'chunks/block_read.c', 'checkpoint/flush.c',
   'ops/apply.c', 'ops/apply_notes.c', 'ops/bypass.c', 'log/entry_fetch.c', 'chunks/shadow_pool.c',
-  'chunks/shadow_swap.c', 'chunks/repack.c', 'chunks/load.c', 'ops/held.c')
+  'chunks/shadow_swap.c', 'chunks/repack.c', 'chunks/load.c', 'ops/held.c', 'chunks/read_ahead.c')
 catch_up_defect_sources = files(
   'copyset/changes.c', 'recovery/chunk_pull.c', 'recovery/pull_piece.c', 'recovery/pull_prune.c',
   'checkpoint/saved_changes.c', 'recovery/pull_rescue.c', 'recovery/serve_blocks.c', 'recovery/snapshot_chunk.c',

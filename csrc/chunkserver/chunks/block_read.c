@@ -7,12 +7,14 @@
 #include <string.h>
 
 #include "base/crc32c.h"
+#include "chunkserver/chunks/read_ahead.h"
+#include "chunkserver/chunks/read_route.h"
 #include "chunkserver/chunks/state.h"
 #include "chunkserver/log/defect.h"
 #include "chunkserver/wal/gather.h"
 
 #define ATTEMPTS_MAX 16U
-#define LONG_READ    16U // times a write that goes past the page cache
+#define CACHE_LINE   64U
 
 bool cg_chunk_cell(const struct cg_chunk *chunk, uint32_t cell, struct cg_cell_content *out) {
     uint32_t block = cg_cell_block(cell);
@@ -30,12 +32,14 @@ bool cg_chunk_cell(const struct cg_chunk *chunk, uint32_t cell, struct cg_cell_c
 }
 
 static struct cg_version_found find(const struct cg_block_read *read, uint32_t block) {
-    const struct cg_versions *versions = &read->chunk->versions;
-    if (read->snapshot != 0) {
-        return cg_versions_find(versions, block, read->snapshot);
-    }
-    return (struct cg_version_found){.view = CG_VIEW_PRESENT,
-                                     .region = cg_versions_region(versions, block)};
+    return cg_block_find(read->chunk, read->snapshot, block);
+}
+
+// The blocks that have not been read from the file yet.
+static struct cg_block_range unread(const struct cg_block_read *read) {
+    uint32_t done = read->filled / CG_BLOCK_SIZE;
+    return (struct cg_block_range){read->chunk, read->snapshot, read->first + done,
+                                   read->count - done};
 }
 
 // Whether the block is a hole where it is to be read from; otherwise *crc is what it has to have.
@@ -56,6 +60,14 @@ static bool block_matches(const struct cg_block_read *read, uint32_t block) {
     return is_hole(read, block, &crc) || cg_crc32c(0, data, CG_BLOCK_SIZE) == crc;
 }
 
+// After a direct read the data is in no cache of the processor, whose own prefetcher does not
+// follow the CRC's interleaved accesses.
+static void prefetch_block(const uint8_t *data) {
+    for (uint32_t at = 0; at < CG_BLOCK_SIZE; at += CACHE_LINE) {
+        __builtin_prefetch(data + at);
+    }
+}
+
 // Checks the allocated blocks and makes zeros of the others, whatever the file holds there.
 static bool verify(struct cg_block_read *read) {
     if (!read->chunk->exists) {
@@ -64,6 +76,9 @@ static bool verify(struct cg_block_read *read) {
     }
     uint8_t *data = read->data;
     for (uint32_t block = read->first; block < read->first + read->count; block++) {
+        if (read->direct && block + 1 < read->first + read->count) {
+            prefetch_block(data + CG_BLOCK_SIZE);
+        }
         uint32_t crc;
         if (is_hole(read, block, &crc)) {
             memset(data, 0, CG_BLOCK_SIZE);
@@ -218,6 +233,13 @@ static void read_backlog(struct cg_block_read *read) {
 
 static void submit(struct cg_block_read *read);
 
+static void file_was_read(struct cg_block_read *read) {
+    struct cg_chunk_file *file = read->file;
+    read->file = NULL;
+    cg_chunk_file_unref(read->chunk->copyset->store, file);
+    read_backlog(read);
+}
+
 // On a pool thread: what the disk does read is checked all the same.
 static void read_around(struct cg_file_op *op) {
     struct cg_block_read *read = CG_CONTAINER_OF(op, struct cg_block_read, op);
@@ -256,33 +278,20 @@ static void read_done(struct cg_file_op *op) {
     }
     if (read->filled < length) {
         submit(read);
-        return;
+    } else {
+        file_was_read(read);
     }
-    struct cg_chunk_file *file = read->file;
-    read->file = NULL;
-    cg_chunk_file_unref(store, file);
-    read_backlog(read);
 }
 
-// Long reads of snapshots are those of backups and copies, which nobody repeats soon: they leave
-// the page cache to others, and cost a copy less. What it may have alone is read there.
-static bool passes_cache(const struct cg_block_read *read) {
-    const struct cg_chunk *chunk = read->chunk;
-    uint32_t length = LONG_READ * chunk->copyset->store->options.direct_bytes;
-    return read->snapshot != 0 && read->count >= length / CG_BLOCK_SIZE &&
-           ((uintptr_t)read->data | read->filled) % CG_BLOCK_SIZE == 0 &&
-           !cg_blockmap_any(chunk->unsynced_blocks, read->first, read->count);
-}
-
+// One piece after the other, through the page cache. Only this way deals with errors.
 static void submit(struct cg_block_read *read) {
     struct cg_store *store = read->chunk->copyset->store;
     uint32_t piece;
     uint64_t offset = next_piece(read, &piece);
-    int direct = passes_cache(read) ? cg_direct_read_handle(read->chunk, read->file) : -1;
     read->iov = (struct iovec){read->data + read->filled, piece};
     read->op = (struct cg_file_op){
         .opcode = CG_FILE_READ,
-        .fd = direct >= 0 ? direct : read->file->handle,
+        .fd = read->file->handle,
         .iov = &read->iov,
         .iovcnt = 1,
         .offset = offset,
@@ -290,6 +299,101 @@ static void submit(struct cg_block_read *read) {
     };
     store->disk->ops->submit(store->disk, &read->op);
 }
+
+static void pieces_done(void *user, bool complete) {
+    if (complete) {
+        file_was_read(user);
+    } else {
+        submit(user);
+    }
+}
+
+static void submit_together(struct cg_block_read *read, int handle) {
+    struct cg_block_range range = unread(read);
+    if (!cg_range_has_data(&range) ||
+        cg_file_read_start(&range, read->file, handle, read->data + read->filled, pieces_done,
+                           read) == NULL) {
+        submit(read);
+    }
+}
+
+// Returns as cg_block_read_start. What the page cache has costs no hand-over.
+static bool read_through_cache(struct cg_block_read *read) {
+    struct cg_chunk *chunk = read->chunk;
+    struct cg_disk *disk = chunk->copyset->store->disk;
+    uint32_t length = read->count * CG_BLOCK_SIZE;
+    while (read->filled < length) {
+        uint32_t piece;
+        uint64_t offset = next_piece(read, &piece);
+        read->iov = (struct iovec){read->data + read->filled, piece};
+        if (disk->ops->read_cached(disk, chunk->file->handle, &read->iov, 1, offset) !=
+            (int64_t)piece) {
+            read->file = cg_chunk_file_ref(chunk->file);
+            if (read->filled + piece == length) {
+                submit(read);
+            } else {
+                submit_together(read, read->file->handle);
+            }
+            return true;
+        }
+        read->filled += piece;
+    }
+    read_backlog(read);
+    return false;
+}
+
+// ---- Long reads (decision 117)
+
+// Returns true if the read's buffer was replaced by one that was read ahead. `*waits`: the disk is
+// still filling it.
+static bool take_read_ahead(struct cg_block_read *read, bool *waits) {
+    struct cg_block_range range = unread(read);
+    struct cg_file_read *pending;
+    // The blocks of the backlog are bound for the present buffer.
+    bool may_replace = read->buffer != NULL && read->gather == NULL;
+    struct cg_buffer *buffer = may_replace ? cg_read_ahead_take(&range, &pending) : NULL;
+    if (buffer == NULL) {
+        return false;
+    }
+    cg_buffer_unref(*read->buffer);
+    *read->buffer = buffer;
+    read->data = buffer->data;
+    *waits = pending != NULL;
+    if (*waits) {
+        cg_file_read_redirect(pending, pieces_done, read);
+    }
+    return true;
+}
+
+static bool read_long(struct cg_block_read *read) {
+    struct cg_chunk *chunk = read->chunk;
+    struct cg_block_range range = unread(read);
+    struct cg_read_route route = cg_read_route_choose(&range);
+    // Opening the direct handle may make the chunk give up its file.
+    struct cg_chunk_file *file = cg_chunk_file_ref(chunk->file);
+    int handle = route.direct ? cg_direct_read_handle(chunk, file) : -1;
+    bool waits = true;
+    bool taken = take_read_ahead(read, &waits);
+    if (!taken && handle < 0) {
+        cg_chunk_file_unref(chunk->copyset->store, file);
+        return read_through_cache(read);
+    }
+    read->file = file;
+    read->direct = true;
+    if (!taken) {
+        submit_together(read, handle);
+    }
+    // A stream enters a chunk at its beginning.
+    if (handle >= 0 && read->buffer != NULL && (route.sequential || read->first == 0)) {
+        cg_read_ahead(&range, route.sequential, file, handle);
+    }
+    if (!waits) {
+        file_was_read(read);
+    }
+    return waits;
+}
+
+// ---- The beginning
 
 static void open_failed(struct cg_block_read *read, int error) {
     struct cg_chunk *chunk = read->chunk;
@@ -316,27 +420,11 @@ static bool read_file(struct cg_block_read *read) {
         open_failed(read, result);
         return false;
     }
-    // What the page cache has costs no hand-over.
-    while (!passes_cache(read) && read->filled < read->count * CG_BLOCK_SIZE) {
-        uint32_t piece;
-        uint64_t offset = next_piece(read, &piece);
-        read->iov = (struct iovec){read->data + read->filled, piece};
-        if (store->disk->ops->read_cached(store->disk, chunk->file->handle, &read->iov, 1,
-                                          offset) != (int64_t)piece) {
-            break;
-        }
-        read->filled += piece;
-    }
-    if (read->filled == read->count * CG_BLOCK_SIZE) {
-        read_backlog(read);
-        return false;
-    }
-    read->file = cg_chunk_file_ref(chunk->file);
-    submit(read);
-    return true;
+    // Through the page cache, a read that writes keep overtaking waits for the disk only once more.
+    bool is_long = cg_read_is_long(store, read->count) && read->attempts == 0 &&
+                   (uintptr_t)read->data % CG_BLOCK_SIZE == 0;
+    return is_long ? read_long(read) : read_through_cache(read);
 }
-
-// ---- The beginning
 
 static bool attempt(struct cg_block_read *read) {
     struct cg_chunk *chunk = read->chunk;
@@ -344,9 +432,9 @@ static bool attempt(struct cg_block_read *read) {
     read->file_stamp = chunk->slot->file_stamp;
     read->filled = 0;
     read->unreadable = 0;
-    bool holes =
-        read->snapshot == 0 && !cg_blockmap_any(chunk->slot->allocated, read->first, read->count);
-    if (!chunk->exists || holes) {
+    read->direct = false;
+    struct cg_block_range range = unread(read);
+    if (!chunk->exists || !cg_range_has_data(&range)) {
         filled(read);
         return false;
     }
@@ -361,11 +449,21 @@ static bool attempt(struct cg_block_read *read) {
     return false;
 }
 
-bool cg_block_read_start(struct cg_block_read *read) {
+static bool start(struct cg_block_read *read, struct cg_buffer **buffer) {
     assert(read->chunk->refs > 0 && read->chunk->state == CG_CHUNK_READY && read->count > 0);
     read->attempts = 0;
     read->raced = false;
     read->file = NULL;
     read->gather = NULL;
+    read->buffer = buffer;
     return attempt(read);
+}
+
+bool cg_block_read_start(struct cg_block_read *read) {
+    return start(read, NULL);
+}
+
+bool cg_block_read_stream(struct cg_block_read *read, struct cg_buffer **buffer) {
+    assert(read->data == (*buffer)->data);
+    return start(read, buffer);
 }

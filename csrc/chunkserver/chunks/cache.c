@@ -83,6 +83,7 @@ void cg_chunk_cache_destroy(struct cg_store *store) {
     struct cg_chunk_cache *cache = store->cache;
     if (cache != NULL) {
         cg_reactor_undefer(&cache->admitted_work);
+        cg_read_ahead_expire(store, UINT64_MAX);
         for (uint32_t i = 0; i < cache->used; i++) {
             cg_chunk_close(&cache->chunks[i]);
             cg_backlog_clear(&cache->chunks[i]);
@@ -264,6 +265,7 @@ static void reset(struct cg_chunk *chunk, struct cg_copyset *copyset, uint64_t i
     chunk->refs = 0;
     chunk->changes = 0;
     chunk->readers_until_ns = 0;
+    chunk->long_read_end = 0;
     chunk->stream_end = 0;
     chunk->stream_blocks = 0;
     chunk->applying_count = 0;

@@ -107,6 +107,10 @@ struct cg_chunk {
     uint32_t stream_end;      // the block after the last large overwrite
     uint32_t stream_blocks;   // of the contiguous overwrites that end there
 
+    // ---- Sequential reads (read_route.h)
+    uint32_t long_read_end; // the block after the last long read; 0: there was none
+    bool long_read_direct;  // that read was to go past the page cache
+
     // ---- Loading the metadata (load.c)
     struct cg_file_op load;
     struct iovec load_iov;
@@ -331,6 +335,8 @@ struct cg_block_read {
     // again once that entry is applied.
     bool raced;
     // Private.
+    bool direct;               // the data came past the page cache
+    struct cg_buffer **buffer; // see cg_block_read_stream; NULL: `data` stays
     struct cg_chunk_file *file;
     struct cg_file_op op;
     struct iovec iov;
@@ -345,6 +351,9 @@ struct cg_block_read {
 // Starts the read. Returns true if it waits for the chunk's file, so that `done` has not been
 // called yet. After false, `done` may have been called, or may follow a read of the backlog.
 bool cg_block_read_start(struct cg_block_read *read);
+// The same for a client's read, which may be part of a stream. `data` must be the beginning of
+// `*buffer`. Both are replaced if the blocks were read ahead (read_ahead.h).
+bool cg_block_read_stream(struct cg_block_read *read, struct cg_buffer **buffer);
 
 // Returns the CRC-32C of all the data read, combined from the blocks' stored CRCs. Call it only
 // inside `done`, with SUCCESS.

@@ -8,6 +8,7 @@
 
 #include "chunkserver/chunks/backlog.h"
 #include "chunkserver/chunks/chunk.h"
+#include "chunkserver/chunks/read_ahead.h"
 #include "chunkserver/chunks/reserve.h"
 #include "chunkserver/chunks/shadow.h"
 #include "chunkserver/chunks/space.h"
@@ -55,6 +56,8 @@ struct cg_chunk_cache {
     bool refuses_direct;     // the file system takes no O_DIRECT
     struct cg_list admitted; // struct cg_cached_write
     struct cg_deferred admitted_work;
+    uint32_t read_pieces; // in flight (file_read.h)
+    struct cg_read_ahead ahead;
     struct cg_backlog backlog;
     struct cg_repack repack;
     uint64_t highest; // id that was ever met

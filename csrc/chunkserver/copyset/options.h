@@ -45,8 +45,8 @@ struct cg_store_options {
     uint32_t chunks_kept;     // so many stay there though nobody uses them; 0: 4096, in 90 MiB
     uint32_t descriptors_max; // chunk files open at once; 0: 512
     uint32_t operations_max;  // mutations known at once, those being applied included; 0: 8192
-    uint32_t direct_bytes;    // writes of this length go past the page cache, and reads of
-                              // snapshots of 16 times that; 0: 64 KiB
+    uint32_t direct_bytes;    // writes of this length go past the page cache, and uncached reads
+                              // of 4 times that; 0: 64 KiB
     uint32_t bypass_bytes;    // writes of this length may go past the log; 0: its default
     enum cg_backlog_use backlog;
     uint32_t backlog_blocks; // the longest write that CG_BACKLOG_AUTO leaves in the log; 0: 1

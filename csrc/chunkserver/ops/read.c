@@ -142,7 +142,10 @@ static void read_data(struct cg_read *read, uint32_t first, uint32_t count) {
     read->blocks.snapshot = read->query.snapshot;
     read->blocks.data = read->buffer->data;
     read->blocks.done = blocks_done;
-    if (cg_block_read_start(&read->blocks)) {
+    // Copies and repairs keep to a rate, which reading ahead would exceed.
+    bool waits = read->query.local ? cg_block_read_start(&read->blocks)
+                                   : cg_block_read_stream(&read->blocks, &read->buffer);
+    if (waits) {
         cg_fair_gate_read_begin(read);
     }
 }

@@ -11,6 +11,7 @@
 #include "base/limit.h"
 #include "base/log.h"
 #include "chunkserver/chunks/patch.h"
+#include "chunkserver/chunks/read_ahead.h"
 #include "chunkserver/chunks/repack.h"
 #include "chunkserver/chunks/space.h"
 #include "chunkserver/store/state.h"
@@ -50,6 +51,7 @@ static void tick(struct cg_timer *timer) {
     cg_backlog_tick(store);
     cg_shadows_tick(store);
     cg_patches_tick(store);
+    cg_read_ahead_expire(store, cg_reactor_now(store->reactor));
     cg_checkpoint_tick(store);
     cg_repack_tend(store);
     for (uint32_t i = 0; i < store->copyset_count; i++) {

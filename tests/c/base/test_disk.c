@@ -15,7 +15,9 @@
 
 #include <cmocka.h>
 
+#include "../patience.h"
 #include "base/disk.h"
+#include "base/disk_cache.h"
 
 struct fixture {
     char folder[64];
@@ -108,6 +110,30 @@ static void cached_reads_are_all_or_again(void **state) {
         assert_memory_equal(b, "6789", 4);
     }
     assert_int_equal(ops->read_cached(f->disk, handle, iov, 2, 5), -EAGAIN); // ends before
+    ops->close(f->disk, handle);
+}
+
+static void a_long_read_goes_direct_until_its_last_page_is_cached(void **state) {
+    enum { LENGTH = 1 << 20 };
+    struct fixture *f = *state;
+    const struct cg_disk_ops *ops = f->disk->ops;
+    struct cg_disk *disks[] = {f->disk, cg_disk_of_others()};
+    static uint8_t data[LENGTH];
+    int handle = ops->open(f->disk, "file", O_RDWR | O_CREAT);
+    for (size_t i = 0; i < 2; i++) {
+        assert_int_equal(ops->write(f->disk, handle, data, LENGTH, 0), LENGTH);
+        assert_false(cg_read_goes_direct(disks[i], handle, LENGTH));
+        assert_int_equal(ops->sync(f->disk, handle), 0);
+        assert_int_equal(posix_fadvise(handle, 0, 0, POSIX_FADV_DONTNEED), 0);
+        if (preadv2(handle, &(struct iovec){data, 1}, 1, LENGTH / 4, RWF_NOWAIT) >= 0 ||
+            errno != EAGAIN) {
+            ops->close(f->disk, handle);
+            skip(); // this file system keeps its pages, or does not tell
+        }
+        assert_true(cg_read_goes_direct(disks[i], handle, LENGTH));
+        AWAIT(disks[i]->ops->is_cached(disks[i], handle, LENGTH - 4096));
+        assert_false(cg_read_goes_direct(disks[i], handle, LENGTH));
+    }
     ops->close(f->disk, handle);
 }
 
@@ -291,6 +317,8 @@ int main(void) {
         cmocka_unit_test_setup_teardown(what_is_written_is_read, setup, teardown),
         cmocka_unit_test_setup_teardown(preallocated_blocks_are_no_holes, setup, teardown),
         cmocka_unit_test_setup_teardown(cached_reads_are_all_or_again, setup, teardown),
+        cmocka_unit_test_setup_teardown(a_long_read_goes_direct_until_its_last_page_is_cached,
+                                        setup, teardown),
         cmocka_unit_test_setup_teardown(folders_are_made_listed_and_synced, setup, teardown),
         cmocka_unit_test_setup_teardown(space_is_told, setup, teardown),
         cmocka_unit_test_setup_teardown(reserved_descriptors_are_the_disks, setup, teardown),

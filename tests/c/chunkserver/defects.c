@@ -46,6 +46,7 @@ static const char *const descriptions[CG_DEFECTS_END] = {
     [CG_DEFECT_MOVED_PAYLOAD_SENT] = "a lagging follower gets a version that was moved there",
     [CG_DEFECT_HELD_BEFORE_APPLIED] = "a follower is read before it has applied what it reports",
     [CG_DEFECT_HELD_THOUGH_CHANGED] = "a leader confirms a read from a follower that is behind",
+    [CG_DEFECT_STALE_READ_AHEAD] = "a read gets what was read ahead before a change",
     [CG_DEFECT_CHANGE_FORGOTTEN] = "the record of changes forgets a changed block",
     [CG_DEFECT_PARTIAL_ENTRIES_TRUSTED] = "a copy skips blocks of entries that are applied in part",
     [CG_DEFECT_UPDATE_NOT_SYNCED] = "a copy counts before its blocks are durable",

@@ -110,6 +110,9 @@ test('store-backlog', executable('test_store_backlog', 'test_store_backlog.c', '
 test('store-routes', executable('test_store_routes', 'test_store_routes.c', 'timeddisk.c', 'dropped_stores.c',
   objects: [simstore, sim], dependencies: [store_dep, cmocka_dep]), timeout: 120, env: environment({'MALLOC_PERTURB_': '0'}))
 
+test('store-reads', executable('test_store_reads', 'test_store_reads.c', 'dropped_stores.c',
+  objects: [simstore, sim], dependencies: [store_dep, cmocka_dep]), timeout: 60)
+
 test('store-patch', executable('test_store_patch', 'test_store_patch.c', 'dropped_stores.c',
   objects: [simstore, sim], dependencies: [store_dep, cmocka_dep]), timeout: 60)
 

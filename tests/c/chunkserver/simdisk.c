@@ -490,6 +490,22 @@ static int64_t sim_read_cached(struct cg_disk *disk, int handle, const struct io
     return (uint64_t)n == length ? n : -EAGAIN;
 }
 
+// The page cache is not modelled: it answers at random.
+static bool sim_is_cached(struct cg_disk *disk, int handle, uint64_t offset) {
+    struct simdisk *sim = sim_of(disk);
+    assert((simdisk_handle(sim, handle)->flags & O_DIRECT) == 0 && offset % DIRECT_ALIGNMENT == 0);
+    return simdisk_random(sim) % 4 == 0;
+}
+
+static void sim_prefetch(struct cg_disk *disk, int handle, uint64_t offset) {
+    (void)offset;
+    (void)simdisk_handle(sim_of(disk), handle);
+}
+
+static void sim_dispatch(struct cg_disk *disk) {
+    (void)disk;
+}
+
 static void sim_submit(struct cg_disk *disk, struct cg_file_op *op) {
     struct simdisk *sim = sim_of(disk);
     if (simdisk_is_write(op)) {
@@ -535,7 +551,10 @@ static const struct cg_disk_ops sim_ops = {
     .write = sim_write,
     .sync = sim_sync,
     .read_cached = sim_read_cached,
+    .is_cached = sim_is_cached,
+    .prefetch = sim_prefetch,
     .submit = sim_submit,
+    .dispatch = sim_dispatch,
     .space = sim_space,
     .inodes = sim_inodes,
 };

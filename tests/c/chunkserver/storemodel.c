@@ -508,6 +508,25 @@ void storemodel_read(struct storemodel *model) {
     start_read(model, NULL, copyset, chunk, range.offset, range.size, alone);
 }
 
+void storemodel_scan(struct storemodel *model) {
+    struct model_scan *scan = &model->scan;
+    uint32_t size = 4 * model->options.direct_bytes;
+    if (size >= MODEL_CHUNK_SIZE) {
+        return;
+    }
+    if (scan->offset == 0) {
+        scan->copyset = (uint32_t)storemodel_pick(model, MODEL_COPYSETS);
+        scan->chunk = (uint32_t)storemodel_pick(model, MODEL_CHUNKS);
+        scan->snapshot = (uint32_t)storemodel_pick(model, MODEL_SNAPSHOTS);
+    }
+    const struct model_snapshot *snapshot =
+        scan->snapshot < model->snapshot_count ? model->snapshots[scan->snapshot] : NULL;
+    bool alone = snapshot != NULL ||
+                 !anything_pending(model, scan->copyset, scan->chunk, scan->offset, size);
+    start_read(model, snapshot, scan->copyset, scan->chunk, scan->offset, size, alone);
+    scan->offset = (scan->offset + size) % MODEL_CHUNK_SIZE;
+}
+
 // ---- Life and death
 
 void storemodel_run(struct storemodel *model, unsigned steps) {

@@ -62,6 +62,10 @@ struct storemodel {
     uint32_t fallow[MODEL_COPYSETS];
     bool streams; // most mutations are sequential overwrites
     struct mutation_stream stream[MODEL_COPYSETS];
+    struct model_scan {
+        uint32_t copyset, chunk, offset;
+        uint32_t snapshot; // an index of `snapshots`; beyond them: the volume
+    } scan;                // where the sequential reader is
     uint64_t sequence;
     uint64_t sn;                                       // the volume's
     struct model_snapshot *snapshots[MODEL_SNAPSHOTS]; // ascending
@@ -92,6 +96,8 @@ int storemodel_reopen(struct storemodel *model);
 // Submits a random mutation (or a read); does nothing if too many are under way.
 void storemodel_mutate(struct storemodel *model);
 void storemodel_read(struct storemodel *model);
+// The next request of a sequential reader, if a chunk is long enough for reading ahead.
+void storemodel_scan(struct storemodel *model);
 // Takes a snapshot of the volume, or deletes one; nothing may be without an answer.
 void storemodel_take_snapshot(struct storemodel *model);
 void storemodel_delete_snapshot(struct storemodel *model);

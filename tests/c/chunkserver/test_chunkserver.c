@@ -17,9 +17,11 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/mman.h>
 #include <sys/resource.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
+#include <sys/uio.h>
 #include <unistd.h>
 
 #include "../patience.h"
@@ -850,6 +852,49 @@ static void a_snapshot_of_a_volume_that_is_gone_for_good_is_answered(void **stat
 
 // ---- Damage and garbage
 
+static unsigned cached_pages(int fd, size_t length) {
+    void *map = mmap(NULL, length, PROT_READ, MAP_SHARED, fd, 0);
+    unsigned char *pages = calloc(1, length / 4096);
+    assert_int_equal(0, mincore(map, length, pages));
+    unsigned count = 0;
+    for (size_t i = 0; i < length / 4096; i++) {
+        count += pages[i] & 1;
+    }
+    free(pages);
+    munmap(map, length);
+    return count;
+}
+
+static void a_stream_passes_the_page_cache_and_shows_a_write_ahead_of_it(void **state) {
+    enum { MIB = 1 << 20, LENGTH = 8 * MIB };
+    struct fixture *f = *state;
+    static uint8_t data[LENGTH];
+    pattern(data, LENGTH, 9);
+    for (uint32_t at = 0; at < LENGTH; at += MIB) {
+        assert_int_equal(CG_STATUS(SUCCESS), write_at(f, 1, at, data + at, MIB));
+    }
+    stop(f);
+    start(f);
+    assert_reads(f, 1, 0, data, 4096);
+    char path[128];
+    snprintf(path, sizeof(path), "%s/chunks/1-11/chunk_1", f->folder);
+    int fd = open(path, O_RDONLY);
+    assert_int_equal(0, posix_fadvise(fd, 0, 0, POSIX_FADV_DONTNEED));
+    // Not every file system evicts pages, and tells which it has.
+    uint8_t byte;
+    bool is_cold =
+        preadv2(fd, &(struct iovec){&byte, 1}, 1, CHUNK_SIZE, RWF_NOWAIT) < 0 && errno == EAGAIN;
+    for (uint32_t at = 0; at < LENGTH - MIB; at += MIB) {
+        assert_reads(f, 1, at, data + at, MIB);
+    }
+    assert_true(!is_cold || cached_pages(fd, LENGTH) * (size_t)getpagesize() < LENGTH / 4);
+    close(fd);
+    uint8_t *last = data + LENGTH - MIB;
+    pattern(last, 4096, 10);
+    assert_int_equal(CG_STATUS(SUCCESS), write_at(f, 1, LENGTH - MIB, last, 4096));
+    assert_reads(f, 1, LENGTH - MIB, last, MIB);
+}
+
 static void rotten_data_is_never_returned(void **state) {
     struct fixture *f = *state;
     uint8_t data[8192];
@@ -1115,6 +1160,7 @@ int main(int argc, char **argv) {
         CASE(a_prune_begins_only_when_the_last_one_has_freed_its_blocks),
         CASE(what_a_snapshot_has_shown_a_late_write_does_not_change),
         CASE(a_snapshot_of_a_volume_that_is_gone_for_good_is_answered),
+        CASE(a_stream_passes_the_page_cache_and_shows_a_write_ahead_of_it),
         CASE(rotten_data_is_never_returned),
         CASE(lost_metadata_is_refused_not_guessed),
         CASE(garbage_harms_nobody),

@@ -104,6 +104,7 @@ static void work(struct storemodel *model, bool failures, bool crowded) {
             }
             break;
         }
+        storemodel_scan(model);
         if (model->streams && turns % 2 == 0) {
             cg_store_checkpoint(model->store); // or the overwrites would all be logged
         }

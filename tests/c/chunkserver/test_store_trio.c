@@ -230,6 +230,7 @@ static void run_seed(uint64_t seed) {
     }
     trio_init(trio, seed, &options);
     trio->streams = streams;
+    bool scans = 4 * trio->options.direct_bytes < TRIO_CHUNK_SIZE;
     trio->neighbour = with_neighbour && seed % 3 == 2;
     restart_due(trio, true);
     for (unsigned turn = 0; turn < TURNS; turn++) {
@@ -265,6 +266,9 @@ static void run_seed(uint64_t seed) {
             trio_step(trio);
             if (n % 4 == 0) {
                 trio_read_last_change(trio);
+            }
+            if (scans && n % 64 == 0) {
+                trio_scan(trio);
             }
         }
         simdisk_hold_reads(slow, false);

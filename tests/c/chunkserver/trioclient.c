@@ -618,6 +618,32 @@ void trio_read_last_change(struct trio *trio) {
     }
 }
 
+static void start_read(struct trio_node *node, uint32_t copyset, uint32_t chunk, uint32_t offset,
+                       uint32_t size) {
+    struct trio *trio = node->trio;
+    struct reading *reading = malloc(sizeof(*reading));
+    *reading = (struct reading){
+        .trio = trio,
+        .copyset = copyset,
+        .chunk = chunk,
+        .offset = offset,
+        .size = size,
+        .version = trio->chunk[copyset][chunk].version,
+        .at = node->at,
+        .exact = !anything_under_way(trio, copyset, chunk, offset, size),
+    };
+    struct cg_query query = {
+        .kind = CG_READ_DATA,
+        .copyset = trio_copyset(node, copyset),
+        .chunk_id = chunk + 1,
+        .offset = offset,
+        .size = size,
+        .done = read_answered,
+        .user = reading,
+    };
+    cg_store_read(node->store, &query);
+}
+
 void trio_read_at(struct trio *trio, unsigned at, uint32_t copyset) {
     struct trio_node *node = &trio->node[at];
     if (!node->up || node->stands_until_ns != 0) {
@@ -630,25 +656,18 @@ void trio_read_at(struct trio *trio, unsigned at, uint32_t copyset) {
     uint32_t first = range.offset / CG_BLOCK_SIZE;
     read_through_replicas(node, copyset, chunk, first,
                           (range.offset + range.size - 1) / CG_BLOCK_SIZE - first + 1);
-    struct reading *reading = malloc(sizeof(*reading));
-    *reading = (struct reading){
-        .trio = trio,
-        .copyset = copyset,
-        .chunk = chunk,
-        .offset = range.offset,
-        .size = range.size,
-        .version = trio->chunk[copyset][chunk].version,
-        .at = node->at,
-        .exact = !anything_under_way(trio, copyset, chunk, range.offset, range.size),
-    };
-    struct cg_query query = {
-        .kind = CG_READ_DATA,
-        .copyset = trio_copyset(node, copyset),
-        .chunk_id = chunk + 1,
-        .offset = range.offset,
-        .size = range.size,
-        .done = read_answered,
-        .user = reading,
-    };
-    cg_store_read(node->store, &query);
+    start_read(node, copyset, chunk, range.offset, range.size);
+}
+
+void trio_scan(struct trio *trio) {
+    uint32_t size = 4 * trio->options.direct_bytes;
+    uint32_t copyset = (uint32_t)trio_pick(trio, TRIO_COPYSETS);
+    struct trio_node *node = trio_leader(trio, copyset);
+    struct trio_scan *scan = &trio->scan[copyset];
+    if (node == NULL || node->stands_until_ns != 0) {
+        return;
+    }
+    start_read(node, copyset, scan->chunk, scan->offset, size);
+    scan->offset = (scan->offset + size) % TRIO_CHUNK_SIZE;
+    scan->chunk = (scan->chunk + (scan->offset == 0)) % TRIO_CHUNKS;
 }

@@ -91,6 +91,9 @@ struct trio {
     bool streams;   // most mutations are sequential overwrites
     bool neighbour; // a second volume writes too, so that mutations wait for fair admission
     struct mutation_stream stream[TRIO_COPYSETS];
+    struct trio_scan {
+        uint32_t chunk, offset;
+    } scan[TRIO_COPYSETS]; // where the sequential reader is
     uint64_t sequence;
     uint64_t serial;
     bool with_snapshots;
@@ -132,6 +135,8 @@ void trio_read_at(struct trio *trio, unsigned at, uint32_t copyset);
 // Reads a block of the last acknowledged mutation from each replica's file, which may still lack
 // it.
 void trio_read_last_change(struct trio *trio);
+// The next request of a sequential reader, which is long enough to be read ahead.
+void trio_scan(struct trio *trio);
 void trio_repeat(struct trio *trio);
 // Writes the first block of the first chunk. Its checksum is the same for every `fill`.
 void trio_write_ambiguous(struct trio *trio, uint8_t fill);

@@ -14,6 +14,7 @@
 #include <unistd.h>
 
 #include "base/buffer.h"
+#include "base/disk_cache.h"
 #include "base/log.h"
 #include "volume/chunks/local/local.h"
 #include "volume/loop/client.h"
@@ -165,7 +166,9 @@ static struct slot *get_slot(struct cg_client *client) {
 // Filling the page cache costs more CPU time than the rest of a long read. The kernel writes dirty
 // pages back before a direct read, so the data is the same. -1: use the page cache.
 static int open_direct(const struct cg_local_pending *pending) {
-    if (pending->length < CG_LOCAL_LONG || cg_local_seems_cached(pending)) {
+    if (pending->length < CG_LOCAL_LONG ||
+        !cg_read_goes_direct(cg_disk_of_others(), pending->fd,
+                             pending->position + pending->length)) {
         return -1;
     }
     char path[32];
