@@ -75,7 +75,7 @@ bool cg_local_contended(const struct cg_local_pending *pending) {
 // From the page cache, else from the disk if it may take its time.
 static int read_file(const struct cg_local_pending *pending, uint8_t *data, uint64_t wait_ns) {
     // Even a read that does not wait starts to fill the page cache.
-    if (wait_ns == 0 && pending->length >= CG_LOCAL_LONG && !cg_local_seems_cached(pending)) {
+    if (pending->length >= CG_LOCAL_LONG && !cg_local_seems_cached(pending)) {
         return -EAGAIN;
     }
     struct iovec iov = {.iov_base = data, .iov_len = pending->length};
