@@ -183,11 +183,12 @@ static int plugin_extents(void *handle, uint32_t count, uint64_t offset, uint32_
                           struct nbdkit_extents *extents) {
     struct nbd_volume *export = export_of(handle);
     const uint64_t end = offset + count;
+    const bool one = (flags & NBDKIT_FLAG_REQ_ONE) != 0;
+    const uint32_t capacity = one ? 1 : EXTENTS_PER_CALL;
     struct cg_extent found[EXTENTS_PER_CALL];
     for (unsigned total = 0; offset < end && total < EXTENTS_PER_REPLY;) {
         int n = nbd_handle_admit(handle, false);
-        n = n != 0 ? n
-                   : cg_block_status(export->volume, end - offset, offset, found, EXTENTS_PER_CALL);
+        n = n != 0 ? n : cg_block_status(export->volume, end - offset, offset, found, capacity);
         if (n < 0) {
             return nbd_volume_failed(export, "block status", end - offset, offset, n);
         }
@@ -200,7 +201,7 @@ static int plugin_extents(void *handle, uint32_t count, uint64_t offset, uint32_
             offset = found[i].offset + found[i].length;
         }
         total += (unsigned)n;
-        if (n == 0 || (flags & NBDKIT_FLAG_REQ_ONE)) {
+        if (n == 0 || one) {
             break;
         }
     }

@@ -79,6 +79,25 @@ def test_block_status_tells_holes_and_data_apart(gateway: Gateway) -> None:
     close(handle)
 
 
+def test_one_extent_is_found_without_asking_for_the_others(stack: Stack, gateway: Gateway) -> None:
+    """qemu sets REQ_ONE, and asks again for each extent."""
+    handle = connect(gateway.uri, block_status=True)
+    for offset in range(0, 128 << 20, 16 << 20):
+        handle.pwrite(b"x" * 4096, offset)
+    metric = 'request_duration_seconds_count{operation="other"}'
+
+    def requests(flags: int, expected: int) -> float:
+        found: list[int] = []
+        before = stack.chunkserver_metric(metric)
+        handle.block_status(128 << 20, 0, lambda _c, _o, entries, _e: found.extend(entries), flags)
+        assert (found[:2], len(found) // 2) == ([4096, 0], expected)
+        return stack.chunkserver_metric(metric) - before
+
+    assert requests(0, 16) > 1
+    assert min(requests(nbd.CMD_FLAG_REQ_ONE, 1) for _ in range(3)) == 1
+    close(handle)
+
+
 def test_fast_zero_is_fast_or_refused_but_never_wrong(gateway: Gateway) -> None:
     """FAST_ZERO either zeroes or answers ENOTSUP and leaves the data alone."""
     handle = connect(gateway.uri)
