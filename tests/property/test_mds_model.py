@@ -73,6 +73,7 @@ class Namespace(RuleBasedStateMachine):
         self.now_us = 1_000_000_000
         self.renewals = {}
         self.promises = holes.Promises(lambda: self.now_us // 1000)
+        self.counted = segments.Counted(lambda: self.now_us // 1000)
         self.now_us += 1_000_000
         self.ids = set()
         self.chunks = set()
@@ -234,7 +235,9 @@ class Namespace(RuleBasedStateMachine):
             fileName=path, offset=index * GIB, allocateIfNotExist=True, epoch=epoch
         )
         got = self.attempt(
-            lambda txn: segments.get_or_allocate(txn, ALICE, request, self.choose, self.promises)[0]
+            lambda txn: segments.get_or_allocate(
+                txn, ALICE, request, self.choose, self.promises, counted=self.counted
+            )[0]
         )
         if file_id is None:
             assert got is None

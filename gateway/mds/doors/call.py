@@ -11,6 +11,7 @@ from gateway.mds.volumes import (
     holes,
     leases,
     rules,
+    segments,
 )
 from gateway.rpc.service import Peer
 
@@ -26,6 +27,7 @@ class Call:
     liveness: Liveness
     choose: Callable[[int], Usable | None]
     promises: holes.Promises
+    counted: segments.Counted
 
     def caller(self, request: Any) -> rules.Caller:
         return rules.authenticate(

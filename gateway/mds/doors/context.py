@@ -27,7 +27,7 @@ from gateway.mds.rebuild.holders import Holders
 from gateway.mds.security.expiries import Expiries
 from gateway.mds.security.users import Users
 from gateway.mds.store import Space, Store, Transaction
-from gateway.mds.volumes import holes, leases, provisioned, rules
+from gateway.mds.volumes import holes, leases, provisioned, rules, segments
 from gateway.mds.volumes.activity import ActivityLog
 from gateway.mds.volumes.file_services import FileServices
 from gateway.mds.volumes.full_links import FullLinks
@@ -88,6 +88,7 @@ class Context:
         self.etcd_names: Mapping[str, str] = {}
         """Of etcd's members, by their URLs."""
         self.promises = holes.Promises(now_ms)
+        self.counted = segments.Counted(now_ms)
         self.age = Age(
             history=store.history,
             started_ms=now_ms(),

@@ -110,7 +110,7 @@ def _get_or_allocate_segment(
 ) -> ns.GetOrAllocateSegmentResponse:
     try:
         segment, parents = segments.get_or_allocate(
-            txn, call.caller(request), request, call.choose, call.promises
+            txn, call.caller(request), request, call.choose, call.promises, counted=call.counted
         )
     except segments.NotAllocatedError as error:
         return ns.GetOrAllocateSegmentResponse(
@@ -443,6 +443,7 @@ def _handler(context: Context, name: str) -> Handler:
                 context.liveness,
                 context.choose,
                 context.promises,
+                context.counted,
             )
             return function(txn, call, request)
 

@@ -35,19 +35,23 @@ from gateway.proto import store_pb2 as st
 from gateway.volume_rules import Operation
 
 SNAPSHOT_PROMISE_MS = 3_600_000
+RECOUNT_MS = 10_000
 
 
 def make(
     info: ns.FileInfo, offset: int, pool_id: int, chunks: Iterable[tuple[int, int]]
 ) -> ns.PageFileSegment:
     """A segment of a volume; ``chunks`` are ids and copysets."""
-    return ns.PageFileSegment(
+    segment = ns.PageFileSegment(
         logicalPoolID=pool_id,
         startOffset=offset,
         segmentSize=info.segmentSize,
         chunkSize=info.chunkSize,
-        chunks=[ns.PageFileChunkInfo(chunkID=chunk, copysetID=c) for chunk, c in chunks],
     )
+    add = segment.chunks.add
+    for chunk, copyset in chunks:
+        add(chunkID=chunk, copysetID=copyset)
+    return segment
 
 
 def get(txn: Transaction, info: ns.FileInfo, offset: int) -> ns.PageFileSegment | None:
@@ -109,12 +113,32 @@ def inherited(txn: Transaction, info: ns.FileInfo, offset: int) -> list[ns.Paren
     return found
 
 
+class Counted:
+    """The volumes that check_complete() has passed lately. It takes longer the more segments a
+    volume has, so a run of allocations calls it once in ``RECOUNT_MS``. Inside the store's
+    transactions only. ``now_ms`` is monotonic."""
+
+    def __init__(self, now_ms: Callable[[], int]) -> None:
+        self._now_ms = now_ms
+        self._until_ms = 0
+        self._file_ids: set[int] = set()
+
+    def check(self, txn: Transaction, info: ns.FileInfo) -> None:
+        if (now := self._now_ms()) >= self._until_ms:
+            self._until_ms, self._file_ids = now + RECOUNT_MS, set()
+        if info.id not in self._file_ids:
+            check_complete(txn, info)
+            self._file_ids.add(info.id)
+
+
 def get_or_allocate(
     txn: Transaction,
     caller: Caller,
     request: ns.GetOrAllocateSegmentRequest,
     choose: Callable[[int], Usable | None],
     promises: holes.Promises,
+    *,
+    counted: Counted,
 ) -> tuple[ns.PageFileSegment, list[ns.ParentSegment]]:
     """The segment at an offset; made if asked for, and if the caller's epoch is not too old.
     ``choose`` says where new ones go. Of a clone, also where the rest of its data may be."""
@@ -129,8 +153,8 @@ def get_or_allocate(
     from_parents = inherited(txn, info, request.offset)
     if segment is not None:
         return segment, from_parents
-    check_complete(txn, info)
     if not request.allocateIfNotExist:
+        check_complete(txn, info)
         until = 0 if from_parents else _unallocated_until(txn, info, request.offset)
         # What is allocated later is nothing to a snapshot.
         for_ms = (
@@ -139,6 +163,7 @@ def get_or_allocate(
             else promises.promise(info.id, request.sessionID)
         )
         raise NotAllocatedError(request.offset, until, for_ms, from_parents)
+    counted.check(txn, info)
     promises.hold(info.id, request.sessionID)
     pool_id = tree.pool_of(txn, info)
     usable = choose(pool_id)
@@ -172,10 +197,10 @@ def _allocate(
     else:
         places = layout.place(usable.ids, ids[0] // count, count)
         chunks = list(zip(ids, places, strict=True))
-    segment = make(info, offset, usable.pool_id, chunks)
-    put(txn, info, segment)
+    record = layout.pack(usable.pool_id, chunks)
+    put_record(txn, Space.SEGMENTS, segment_key(info.id, offset), record)
     tree.add_allocated(txn, info.id, usable.pool_id, info.segmentSize)
-    return segment
+    return make(info, offset, usable.pool_id, chunks)
 
 
 def _why_none(txn: Transaction, pool_id: int) -> str:

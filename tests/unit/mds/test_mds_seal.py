@@ -12,7 +12,8 @@ from gateway.errors import NotFoundError, StorageError
 from gateway.mds.rebuild import repair
 from gateway.mds.store import Space, seal
 from gateway.mds.store.sqlite import SqliteStore
-from gateway.mds.volumes import leases, tree
+from gateway.mds.store.view import ViewTransaction
+from gateway.mds.volumes import leases, segments, tree
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
 
@@ -32,8 +33,10 @@ def damage(mds, space, *, key=None, number=0):
     return at
 
 
-async def segment(mds, path="/disk", *, allocate=True):
-    request = ns.GetOrAllocateSegmentRequest(fileName=path, offset=0, allocateIfNotExist=allocate)
+async def segment(mds, path="/disk", *, allocate=True, offset=0):
+    request = ns.GetOrAllocateSegmentRequest(
+        fileName=path, offset=offset, allocateIfNotExist=allocate
+    )
     return await mds.call(request, ns.GetOrAllocateSegmentResponse)
 
 
@@ -143,6 +146,25 @@ async def test_a_segment_whose_key_is_damaged_does_not_read_as_zeros(mds, beat):
     await mds.client.heartbeat(beat())
     for allocate in (False, True):
         assert (await segment(mds, allocate=allocate)).statusCode == ns.kStorageError
+
+
+async def test_a_run_of_allocations_counts_the_segments_once(mds, monkeypatch):
+    await mds.add_chunkserver()
+    await mds.client.create_volume("disk", 100 * GIB)
+    count, counts = ViewTransaction.count, []
+    monkeypatch.setattr(
+        ViewTransaction, "count", lambda *given: counts.append(given[1]) or count(*given)
+    )
+    for index in range(50):
+        assert (await segment(mds, offset=index * GIB)).statusCode == ns.kOK
+    assert counts.count(Space.SEGMENTS) == 1
+
+    lost = (3).to_bytes(8, "big") + bytes(8)
+    await mds.server.term.service.context.store.run(lambda txn: txn.delete(Space.SEGMENTS, lost))
+    assert (await segment(mds, allocate=False)).statusCode == ns.kStorageError
+    mds.clock.move(segments.RECOUNT_MS / 1000)
+    for _ in range(2):
+        assert (await segment(mds)).statusCode == ns.kStorageError
 
 
 async def test_a_damaged_volume_does_not_hide_the_others(mds):
