@@ -15,32 +15,43 @@ static struct bs_status parse(struct bs_lun *lun, struct scsi_cmd *cmd, struct u
                             list);
 }
 
-// `step` counts descriptors, `done` is within the one before it.
+// `step` counts descriptors, `done` is within the one before it. False: nothing is left.
+static bool find_next(struct bs_command *command, const struct unmap_list *list) {
+    while (command->done == command->length && command->step < list->count) {
+        struct cdb_range range = unmap_list_range(list, command->step++);
+        command->offset = range.lba << command->lun->block_shift;
+        command->length = range.blocks << command->lun->block_shift;
+        command->done = 0;
+    }
+    return command->done < command->length;
+}
+
+static void take_piece(struct bs_command *command, struct cg_io *io) {
+    uint64_t at = command->offset + command->done;
+    struct zero_piece piece = zero_first(at, command->length - command->done, true);
+    io->op = piece.op;
+    io->flags = piece.flags;
+    io->offset = at;
+    io->length = piece.length;
+    command->done += piece.length;
+}
+
+// Descriptors may overlap. Every piece leaves zeros, so their order does not matter.
 static void more(struct bs_command *command) {
-    struct bs_lun *lun = command->lun;
     struct unmap_list list;
-    struct bs_status status = parse(lun, command->cmd, &list);
+    struct bs_status status = parse(command->lun, command->cmd, &list);
     if (command->io.result == 0 && status.status != SAM_GOOD) {
         bs_command_end(command, status); // the volume has become shorter
         return;
     }
-    while (command->done == command->length && command->step < list.count) {
-        struct cdb_range range = unmap_list_range(&list, command->step++);
-        command->offset = range.lba << lun->block_shift;
-        command->length = range.blocks << lun->block_shift;
-        command->done = 0;
-    }
-    if (command->io.result != 0 || command->done == command->length) {
+    if (command->io.result != 0 || !find_next(command, &list)) {
         bs_command_end_result(command, command->io.result);
         return;
     }
-    uint64_t at = command->offset + command->done;
-    struct zero_piece piece = zero_first(at, command->length - command->done, true);
-    command->io.op = piece.op;
-    command->io.flags = piece.flags;
-    command->io.offset = at;
-    command->io.length = piece.length;
-    command->done += piece.length;
+    struct cg_io *io = &command->io;
+    do {
+        take_piece(command, io);
+    } while (find_next(command, &list) && (io = bs_command_add_io(command)) != NULL);
     bs_command_submit(command);
 }
 

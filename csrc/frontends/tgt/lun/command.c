@@ -68,9 +68,33 @@ uint64_t bs_command_remaining_ms(const struct bs_command *command) {
     return left > CG_NS_PER_MS ? left / CG_NS_PER_MS : 1;
 }
 
+struct cg_io *bs_command_add_io(struct bs_command *command) {
+    struct bs_lun *lun = command->lun;
+    // Further IO would pass the volume's limits while the first one waits for them.
+    bool may_wait = !command->queued && (lun->volume == NULL || cg_volume_is_limited(lun->volume));
+    if (may_wait || command->extra_count == BS_BATCH_MAX - 1 ||
+        lun->extra_ios == BS_EXTRA_IOS_MAX) {
+        return NULL;
+    }
+    if (command->extra == NULL &&
+        (command->extra = calloc(BS_BATCH_MAX - 1, sizeof(*command->extra))) == NULL) {
+        return NULL;
+    }
+    lun->extra_ios++;
+    struct cg_io *io = &command->extra[command->extra_count++];
+    *io = (struct cg_io){0};
+    return io;
+}
+
+static void command_drop_extra(struct bs_command *command) {
+    command->lun->extra_ios -= command->extra_count;
+    command->extra_count = 0;
+}
+
 static void on_done(struct cg_io *io) {
     struct bs_command *command = io->user;
-    command->under_way = false;
+    assert(command->pending > 0);
+    io->user = NULL;
     bool unanswered = io->result == -ETIMEDOUT || io->result == -ECANCELED;
     if (!unanswered && io->op != CG_OP_FLUSH) { // a flush sends no request
         command->lun->heard_ns = cg_now_ns();
@@ -78,9 +102,18 @@ static void on_done(struct cg_io *io) {
     if (bs_op_changes(io->op) && io->result != -EILSEQ) {
         bs_outcome_forget(command->lun, io->offset, io->length);
     }
+    if (io->result != 0 && (command->result == 0 || command->result == -ECANCELED)) {
+        command->result = io->result; // a withdrawal must not hide an error
+    }
+    if (--command->pending > 0) {
+        return;
+    }
+    command->under_way = false;
+    command->io.result = command->result;
+    command_drop_extra(command);
     if (command->cmd == NULL) {
         bs_pursuit_end(command);
-    } else if (io->result == -ECANCELED && command->stopped.status != SAM_GOOD) {
+    } else if (command->result == -ECANCELED && command->stopped.status != SAM_GOOD) {
         bs_command_end(command, command->stopped);
     } else {
         command->next(command);
@@ -96,8 +129,14 @@ static void command_queue_once(struct bs_command *command) {
     }
 }
 
-bool bs_command_needs_mds(const struct bs_command *command) {
-    return command->under_way && cg_io_needs_mds(command->volume, &command->io);
+bool bs_command_needs_mds(struct bs_command *command) {
+    for (unsigned i = 0; command->under_way && i <= command->extra_count; i++) {
+        const struct cg_io *io = bs_command_io(command, i);
+        if (io->user != NULL && cg_io_needs_mds(command->volume, io)) {
+            return true;
+        }
+    }
+    return false;
 }
 
 bool bs_mds_waiters_add(struct bs_mds_waiters *waiters, const struct cg_io *io) {
@@ -149,22 +188,36 @@ void bs_command_submit(struct bs_command *command) {
         bs_command_end(command, (struct bs_status){.status = BS_FULL});
         return;
     }
-    io->done = on_done;
-    io->user = command;
     // A read outlasts its command and is pursued, or reach.c would never see a long silence.
     io->timeout_ms = bs_command_remaining_ms(command) + 500 + lun->grace_ns / CG_NS_PER_MS;
     if (bs_op_changes(io->op) || io->timeout_ms > CG_TIMEOUT_FOREVER_MS) {
         io->timeout_ms = CG_TIMEOUT_FOREVER_MS; // a change that is given up is pursued
     }
     command_queue_once(command);
-    command->under_way = true;
-    command->volume = lun->volume;
+    for (unsigned i = 0; i < command->extra_count; i++) {
+        assert(bs_op_changes(io->op) && bs_op_changes(command->extra[i].op));
+        command->extra[i].timeout_ms = CG_TIMEOUT_FOREVER_MS;
+        command->extra[i].flags |= CG_IO_CONTINUED;
+    }
     command->sent_ns = cg_now_ns();
-    bs_client_kick(lun->client);
     if (io->op == CG_OP_WRITE && io->length >= LARGE_WRITE_BYTES) {
         bs_client_hurry(lun->client);
     }
-    cg_submit(lun->volume, io);
+    bs_command_send(command);
+}
+
+void bs_command_send(struct bs_command *command) {
+    command->under_way = true;
+    command->volume = command->lun->volume;
+    command->pending = 1 + command->extra_count;
+    command->result = 0;
+    bs_client_kick(command->lun->client);
+    for (unsigned i = 0; i <= command->extra_count; i++) {
+        struct cg_io *io = bs_command_io(command, i);
+        io->done = on_done;
+        io->user = command;
+        cg_submit(command->volume, io);
+    }
 }
 
 void bs_command_stop(struct bs_command *command, struct bs_status status) {
@@ -175,7 +228,11 @@ void bs_command_stop(struct bs_command *command, struct bs_status status) {
         return;
     }
     command->stopped = status;
-    cg_io_withdraw(command->volume, &command->io);
+    for (unsigned i = 0; i <= command->extra_count; i++) {
+        if (bs_command_io(command, i)->user != NULL) {
+            cg_io_withdraw(command->volume, bs_command_io(command, i));
+        }
+    }
     bs_client_kick(command->lun->client);
 }
 
@@ -204,6 +261,9 @@ struct bs_status bs_lun_refusal(const struct bs_lun *lun, struct bs_status statu
 void bs_command_release(struct bs_command *command) {
     free(command->scratch);
     command->scratch = NULL;
+    command_drop_extra(command);
+    free(command->extra);
+    command->extra = NULL;
     command->cmd = NULL;
     command->fenced = false;
     cg_list_push_front(&command->lun->free_commands, &command->node);

@@ -15,13 +15,20 @@
 // All that were running when the pursued ones reached their limit may be given up too.
 #define BS_SLOTS (2 * BS_COMMANDS_MAX + BS_PURSUED_MAX)
 
-// A command with IO under way. One IO at a time, in `io`.
+#define BS_BATCH_MAX     32U  // IOs that one command has in flight together
+#define BS_EXTRA_IOS_MAX 256U // of a LUN: those beyond each command's first
+
+// A command with IO under way. One batch at a time: `io`, and what bs_command_add_io has added.
 struct bs_command {
     struct cg_list node; // free
     struct bs_lun *lun;
     struct scsi_cmd *cmd;
     const uint8_t *cdb; // decides which reservations allow its IO; valid while `cmd` is
     struct cg_io io;
+    struct cg_io *extra; // BS_BATCH_MAX - 1, or NULL
+    unsigned extra_count;
+    unsigned pending; // IOs of the batch that the core has; their `user` is set
+    int result;       // of those that have ended
     struct iovec iov[2];
     struct cg_extent probe;   // for pursuit.c
     struct cg_volume *volume; // that `io` was submitted to
@@ -29,7 +36,7 @@ struct bs_command {
     bool queued;              // it has passed the volume's limits: further IO does not wait
     bool fenced;              // a reservation change waits until the slot is released
     struct bs_status stopped; // see bs_command_stop; GOOD: it was not stopped
-    bool under_way;           // the core has `io`
+    bool under_way;           // the core has IO of the batch
     uint64_t sent_ns;         // when it got it, monotonic
     uint64_t deadline_ns;     // of the command, monotonic
     uint64_t offset;          // bytes
@@ -53,14 +60,27 @@ struct bs_command {
 struct bs_command *bs_command_begin(struct bs_lun *lun, struct scsi_cmd *cmd);
 #define BS_FULL SAM_TASK_SET_FULL
 
-// Submits command->io (op, offset, length, iov and the like are set; `done`, `user` and the timeout
-// are set here). `next` is called when it ends; never inside this call, and not at all if the
-// command was given up or stopped meanwhile: then the command ends with this IO.
+// Adds a change without data to the next batch, and returns it with all fields zero. The IOs of a
+// batch take effect in any order. NULL: the batch is full, as it may be with `io` alone.
+struct cg_io *bs_command_add_io(struct bs_command *command);
+
+// The IOs of the batch, for `index` up to and including `extra_count`.
+static inline struct cg_io *bs_command_io(struct bs_command *command, unsigned index) {
+    return index == 0 ? &command->io : &command->extra[index - 1];
+}
+
+// Submits the batch (op, offset, length, iov and the like are set; `done`, `user` and the timeout
+// are set here). `next` is called when all of it has ended, with the first error in io.result;
+// never inside this call, and not at all if the command was given up or stopped meanwhile: then the
+// command ends with this batch.
 //
 // A command waits for the volume's limits once, with its first read or change that does not have
 // CG_IO_CONTINUED. It must therefore transfer at most BS_TRANSFER_MAX in each direction, or clear
 // `queued` after that many bytes.
 void bs_command_submit(struct bs_command *command);
+
+// Passes the batch to the core as it is.
+void bs_command_send(struct bs_command *command);
 
 // Whether the slot has a command that does IO, or IO that is pursued.
 static inline bool bs_command_does_io(const struct bs_command *command) {
@@ -72,7 +92,7 @@ static inline bool bs_command_does_io(const struct bs_command *command) {
 void bs_command_stop(struct bs_command *command, struct bs_status status);
 
 // Whether the command has IO under way that cannot complete without the MDS.
-bool bs_command_needs_mds(const struct bs_command *command);
+bool bs_command_needs_mds(struct bs_command *command);
 
 // Commands that wait for the MDS must leave slots and the target's memory to other commands.
 struct bs_mds_waiters {

@@ -131,7 +131,8 @@ struct cg_volume_options bs_lun_volume_options(struct bs_lun *lun, bool to_write
         .struct_size = sizeof(struct cg_volume_options),
         .path = lun->name,
         .flags = to_write ? 0 : CG_OPEN_READ_ONLY,
-        .inflight_max = BS_SLOTS + 1, // the core counts to this before it refuses
+        // The core counts to this before it refuses.
+        .inflight_max = BS_SLOTS + BS_EXTRA_IOS_MAX + 1,
         .io_timeout_ms = lun->options.timeout_s * UINT64_C(1000),
         .on_event = on_event,
     };

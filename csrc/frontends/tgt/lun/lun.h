@@ -48,6 +48,7 @@ struct bs_lun {
     struct bs_command *commands; // BS_SLOTS
     struct cg_list free_commands;
     unsigned running;        // commands that have begun, and whose initiator has no answer
+    unsigned extra_ios;      // see BS_EXTRA_IOS_MAX
     unsigned barriers;       // those of them that are ORDERED or HEAD OF QUEUE
     unsigned started;        // counts the commands that have begun
     struct cg_list deferred; // host_node: commands that wait for others (task_set.h)

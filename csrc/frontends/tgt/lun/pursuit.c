@@ -16,11 +16,20 @@ static bool changes(const struct bs_command *command) {
     return bs_op_changes(command->io.op);
 }
 
-static bool overlap(const struct cg_io *a, const struct cg_io *b) {
-    return a->offset < b->offset + b->length && b->offset < a->offset + a->length;
+static bool overlap(struct bs_command *one, struct bs_command *other) {
+    for (unsigned i = 0; i <= one->extra_count; i++) {
+        const struct cg_io *a = bs_command_io(one, i);
+        for (unsigned j = 0; j <= other->extra_count; j++) {
+            const struct cg_io *b = bs_command_io(other, j);
+            if (a->offset < b->offset + b->length && b->offset < a->offset + a->length) {
+                return true;
+            }
+        }
+    }
+    return false;
 }
 
-bool bs_pursuit_blocks(const struct bs_command *command) {
+bool bs_pursuit_blocks(struct bs_command *command) {
     const struct bs_lun *lun = command->lun;
     // A copy takes a hole for zeros, so its block status waits as a read does.
     if (cg_list_empty(&lun->pursued) ||
@@ -32,8 +41,8 @@ bool bs_pursuit_blocks(const struct bs_command *command) {
         return true;
     }
     CG_LIST_FOREACH (node, &lun->pursued) {
-        const struct bs_command *other = CG_CONTAINER_OF(node, const struct bs_command, node);
-        if (changes(other) && overlap(&command->io, &other->io)) {
+        struct bs_command *other = CG_CONTAINER_OF(node, struct bs_command, node);
+        if (changes(other) && overlap(command, other)) {
             return true;
         }
     }
@@ -66,10 +75,7 @@ static void pursuit_probe(struct bs_command *command) {
     io->flags = CG_IO_CONTINUED;
     io->timeout_ms = CG_TIMEOUT_FOREVER_MS;
     command->fenced = false;
-    command->under_way = true;
-    command->volume = lun->volume;
-    bs_client_kick(lun->client);
-    cg_submit(lun->volume, io);
+    bs_command_send(command);
     wake(lun);
 }
 
@@ -97,7 +103,7 @@ void bs_pursuit_end(struct bs_command *command) {
     wake(lun);
 }
 
-static bool waits_only_for_mds(const struct bs_command *command) {
+static bool waits_only_for_mds(struct bs_command *command) {
     return command->lun->lacks_only_mds && bs_command_needs_mds(command);
 }
 

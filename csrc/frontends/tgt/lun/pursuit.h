@@ -9,8 +9,8 @@
 
 #include "frontends/tgt/lun/command.h"
 
-// Whether the command's next IO has to wait for one that is pursued.
-bool bs_pursuit_blocks(const struct bs_command *command);
+// Whether the command's next batch has to wait for one that is pursued.
+bool bs_pursuit_blocks(struct bs_command *command);
 
 // Whether the range may be read past the core's queue.
 static inline bool bs_pursuit_none(const struct bs_lun *lun) {
