@@ -58,7 +58,7 @@ store_lib = static_library('copygate-store',
     'checkpoint/flush.c', 'checkpoint/home.c', 'checkpoint/saved_changes.c',
     'ops/admission.c', 'ops/apply.c', 'ops/apply_free.c', 'ops/apply_notes.c',
     'ops/apply_steps.c', 'ops/await_repair.c', 'ops/bypass.c', 'ops/chunk_op.c',
-    'ops/fair.c', 'ops/fair_gate.c', 'ops/held.c',
+    'ops/chain.c', 'ops/fair.c', 'ops/fair_gate.c', 'ops/held.c',
     'ops/commit.c', 'ops/leader_gate.c', 'ops/mutate.c', 'ops/op.c', 'ops/ops.c', 'ops/owner.c',
     'ops/prepare.c', 'ops/propose.c', 'ops/read.c',
     'scrub/chunk.c', 'scrub/list.c', 'scrub/plan.c', 'scrub/read.c', 'scrub/renew.c',
@@ -112,7 +112,8 @@ chunkserver_dep = declare_dependency(
 defect_sources = files(
   'chunks/shadow.c', 'log/bypassed.c', 'chunks/backlog.c', 'chunks/block_read.c', 'checkpoint/flush.c',
   'ops/apply.c', 'ops/apply_notes.c', 'ops/bypass.c', 'log/entry_fetch.c', 'chunks/shadow_pool.c',
-  'chunks/shadow_swap.c', 'chunks/repack.c', 'chunks/load.c', 'ops/held.c', 'chunks/read_ahead.c')
+  'chunks/shadow_swap.c', 'chunks/repack.c', 'chunks/load.c', 'ops/held.c', 'chunks/read_ahead.c',
+  'ops/chain.c', 'ops/prepare.c')
 catch_up_defect_sources = files(
   'copyset/changes.c', 'recovery/chunk_pull.c', 'recovery/pull_piece.c', 'recovery/pull_prune.c',
   'checkpoint/saved_changes.c', 'recovery/pull_rescue.c', 'recovery/serve_blocks.c', 'recovery/snapshot_chunk.c',

@@ -100,6 +100,9 @@ struct cg_shadow *cg_shadow_for_write(struct cg_chunk *chunk, uint64_t index, ui
     }
     chunk->stream_blocks = (distance == 0 ? chunk->stream_blocks : 0) + count;
     chunk->stream_end = first + count;
+    if (first + 1 == end) {
+        return NULL; // a misaligned stream: the next write would make the log recall this one
+    }
     if (chunk->shadow == NULL && begins_stream(chunk, first) && cg_shadow_fits(chunk)) {
         attach(chunk);
     }

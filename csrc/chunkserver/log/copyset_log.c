@@ -275,6 +275,12 @@ int cg_copyset_log_propose(struct cg_copyset_log *log, struct cg_log_proposal *p
     return 0;
 }
 
+struct cg_log_proposal *cg_copyset_log_next_proposal(const struct cg_copyset_log *log,
+                                                     const struct cg_log_proposal *after) {
+    struct cg_list *node = after != NULL ? after->node.next : log->proposals.next;
+    return node != &log->proposals ? CG_CONTAINER_OF(node, struct cg_log_proposal, node) : NULL;
+}
+
 // ---- Members
 
 static int refusal(struct cg_copyset_log *log) {

@@ -123,6 +123,11 @@ void cg_copyset_log_destroy(struct cg_copyset_log *log);
 // - -EIO: the disk is retired.
 int cg_copyset_log_propose(struct cg_copyset_log *log, struct cg_log_proposal *proposal);
 
+// Walks in log order through the proposals that are neither delivered nor failed. `after` is NULL
+// for the first one. Returns NULL after the last one.
+struct cg_log_proposal *cg_copyset_log_next_proposal(const struct cg_copyset_log *log,
+                                                     const struct cg_log_proposal *after);
+
 // Handles a message from another member. For an APPEND, `entries` has message->count entries, and
 // the log takes its own references to those that it keeps. message->entries is ignored.
 void cg_copyset_log_receive(struct cg_copyset_log *log, const struct cg_raft_message *message,

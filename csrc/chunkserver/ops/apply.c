@@ -251,6 +251,10 @@ static void set_age(struct cg_chunk *chunk) {
 
 void cg_op_apply(struct cg_op *op) {
     assert(op->locked || op->chunk == NULL);
+    if (op->ahead != NULL && !CG_DEFECT(CHAIN_APPLIED_IN_ANY_ORDER)) {
+        cg_chain_hold(op);
+        return;
+    }
     if (op->chunk != NULL && op->chunk->versions.born >= CG_SN_UNKNOWN) {
         set_age(op->chunk);
     }

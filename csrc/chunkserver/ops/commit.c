@@ -130,6 +130,7 @@ static void own(struct cg_op *op, uint64_t term) {
     op->stage = CG_OP_APPLYING;
     if (op->effect) {
         cg_chunk_announce(op->chunk, op->first, op->count);
+        cg_chain_wake(op);
     }
     cg_op_answer(op, status, 0);
     if (op->effect) {

@@ -44,8 +44,8 @@ static bool known(const struct cg_op *op, cg_status *answer) {
     return true;
 }
 
-// The range is free.
-static void start(struct cg_op *op) {
+// The range is free, apart from the last block of `ahead` unless that is NULL.
+static void start(struct cg_op *op, struct cg_op *ahead) {
     if (op->stage == CG_OP_DECIDED) {
         op->store->ops->ops_decided--;
         op->chunk->decided--;
@@ -62,6 +62,9 @@ static void start(struct cg_op *op) {
     } else if (known(op, &answer)) {
         cg_op_end(op, answer, 0);
     } else {
+        if (ahead != NULL) {
+            cg_chain_join(op, ahead);
+        }
         cg_op_lock(op);
         cg_op_start(op);
     }
@@ -100,19 +103,22 @@ static void enter(struct cg_op *op) {
         return;
     }
     op->chunk = chunk;
+    struct cg_op *ahead;
     if (chunk->state == CG_CHUNK_BROKEN) {
         cg_status status = chunk->load_status;
         if (!cg_op_await_repair(op, status, true)) {
             cg_op_end(op, status, 0);
         }
     } else if (!cg_op_must_wait(op)) {
-        start(op);
+        start(op, NULL);
     } else if (mutation->has_client &&
                (attach_to(&chunk->inflight, op) || attach_to(&chunk->waiting, op))) {
         op->chunk = NULL;
         cg_chunk_put(chunk);
     } else if (op->store->ops->stalled_count > 0) {
         cg_op_end(op, cg_stall_status(op->store), 0);
+    } else if ((ahead = cg_chain_find(op)) != NULL) {
+        start(op, ahead);
     } else {
         cg_list_push_back(&chunk->waiting, &op->node);
     }
@@ -149,15 +155,17 @@ void cg_store_mutate(struct cg_store *store, const struct cg_mutation *mutation)
 
 // ---- Those who wait for their range
 
-// Starts the first one whose range is free of those that came before it, too. False: there is none.
+// Starts the first one whose range is free of those that came before it, too, or that can join a
+// chain. False: there is none.
 static bool start_next(struct cg_chunk *chunk) {
     uint8_t taken[CG_BLOCKMAP_BYTES];
     memcpy(taken, chunk->busy, sizeof(taken));
     CG_LIST_FOREACH (node, &chunk->waiting) {
         struct cg_op *op = CG_CONTAINER_OF(node, struct cg_op, node);
-        if (!cg_blockmap_any(taken, op->first, op->count)) {
+        struct cg_op *ahead = NULL;
+        if (!cg_blockmap_any(taken, op->first, op->count) || (ahead = cg_chain_find(op)) != NULL) {
             cg_list_remove(&op->node);
-            start(op);
+            start(op, ahead);
             return true;
         }
         cg_blockmap_set(taken, op->first, op->count);
@@ -169,6 +177,19 @@ void cg_ops_pump(struct cg_chunk *chunk) {
     assert(chunk->refs > 0);
     // Starting one may change the list: it is gone through from its front again.
     while (chunk->state == CG_CHUNK_READY && !cg_list_empty(&chunk->waiting) && start_next(chunk)) {
+    }
+}
+
+void cg_ops_resume_links(struct cg_deferred *deferred) {
+    struct cg_ops *ops = CG_CONTAINER_OF(deferred, struct cg_ops, unheld_work);
+    struct cg_list *node;
+    while ((node = cg_list_pop_front(&ops->unheld)) != NULL) {
+        struct cg_op *op = CG_CONTAINER_OF(node, struct cg_op, stalled);
+        if (op->effect) {
+            cg_op_apply(op);
+        } else {
+            cg_op_merge(op);
+        }
     }
 }
 

@@ -145,17 +145,13 @@ void cg_op_answer(struct cg_op *op, cg_status status, uint32_t mismatch) {
 
 // ---- Range locks
 
-static bool overlaps(const struct cg_op *a, const struct cg_op *b) {
-    return a->first < b->first + b->count && b->first < a->first + a->count;
-}
-
 bool cg_op_must_wait(const struct cg_op *op) {
     const struct cg_chunk *chunk = op->chunk;
     if (chunk->state != CG_CHUNK_READY || cg_blockmap_any(chunk->busy, op->first, op->count)) {
         return true;
     }
     CG_LIST_FOREACH (node, &chunk->waiting) {
-        if (overlaps(op, CG_CONTAINER_OF(node, struct cg_op, node))) {
+        if (cg_ops_overlap(op, CG_CONTAINER_OF(node, struct cg_op, node))) {
             return true;
         }
     }
@@ -164,7 +160,7 @@ bool cg_op_must_wait(const struct cg_op *op) {
 
 void cg_op_lock(struct cg_op *op) {
     assert(!op->locked && op->chunk->state == CG_CHUNK_READY &&
-           !cg_blockmap_any(op->chunk->busy, op->first, op->count));
+           (op->ahead != NULL || !cg_blockmap_any(op->chunk->busy, op->first, op->count)));
     op->locked = true;
     cg_blockmap_set(op->chunk->busy, op->first, op->count);
     cg_list_push_back(&op->chunk->inflight, &op->node);
@@ -177,6 +173,7 @@ void cg_op_unlock(struct cg_op *op) {
         op->locked = false;
         cg_list_remove(&op->node);
         cg_blockmap_clear(chunk->busy, op->first, op->count);
+        cg_chain_leave(op);
         cg_chunk_wake(chunk);
     }
     op->chunk = NULL;

@@ -16,7 +16,7 @@
 //   ops/leader_gate.c   waits for a leader, for at most an election timeout
 //   ops/fair_gate.c     delays a busy volume's write while quiet volumes write
 //   ops/mutate.c        recognizes a retry; waits for other writes of the same blocks
-//   ops/prepare.c       completes partial blocks with stored data
+//   ops/prepare.c       completes partial blocks with stored data, or from a neighbour (chain.c)
 //   ops/propose.c       checks for space (admission.c), builds the entry and proposes it
 //   log/actions.c       passes the entry to the WAL and to the other members
 //   wal/writer.c        waits for the disk, with one write for all concurrent entries

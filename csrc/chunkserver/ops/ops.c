@@ -75,6 +75,9 @@ int cg_ops_create(struct cg_store *store) {
     cg_list_init(&ops->to_apply);
     cg_list_init(&ops->apply_work.node);
     ops->apply_work.run = cg_apply_work;
+    cg_list_init(&ops->unheld);
+    cg_list_init(&ops->unheld_work.node);
+    ops->unheld_work.run = cg_ops_resume_links;
     ops->stall_timer.fire = cg_stall_timer;
     store->woken_work.run = go_on_with_woken;
     store->blocked_work.run = cg_commit_resume;
@@ -105,6 +108,7 @@ void cg_ops_destroy(struct cg_store *store) {
         return;
     }
     cg_reactor_undefer(&ops->apply_work);
+    cg_reactor_undefer(&ops->unheld_work);
     for (uint32_t i = 0; i < store->copyset_count; i++) {
         drop_unapplied(store->copysets[i]);
     }

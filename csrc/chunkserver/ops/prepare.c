@@ -6,6 +6,7 @@
 #include <assert.h>
 #include <string.h>
 
+#include "chunkserver/log/defect.h"
 #include "chunkserver/ops/state.h"
 
 static void set_payload(struct cg_op *op, uint8_t *data, uint32_t length) {
@@ -79,8 +80,6 @@ static void log_zero_edges(struct cg_op *op) {
     cg_op_propose(op);
 }
 
-static void merge_next(struct cg_op *op);
-
 static void merge_read_done(struct cg_block_read *read, cg_status status) {
     struct cg_op *op = CG_CONTAINER_OF(read, struct cg_op, read);
     if (status != CG_STATUS(SUCCESS)) {
@@ -90,7 +89,7 @@ static void merge_read_done(struct cg_block_read *read, cg_status status) {
         return;
     }
     op->merge_step++;
-    merge_next(op);
+    cg_op_merge(op);
 }
 
 static void read_blocks(struct cg_op *op, uint32_t first, uint32_t count, uint8_t *into) {
@@ -193,26 +192,34 @@ static bool merges_all(const struct cg_op *op) {
     return op->request.kind == CG_MUTATE_COMPARE_AND_WRITE || op->request.only_missing;
 }
 
-// Step 0 reads the first block, and step 1 the last. If the whole range is needed, one read gets
-// it.
-static void merge_next(struct cg_op *op) {
+// Step 0 reads the last block, and step 1 the first. If the whole range is needed, one read gets
+// it. The first block comes last because an entry that takes it from the write ahead has to be
+// proposed while that write is known not to have failed.
+void cg_op_merge(struct cg_op *op) {
+    assert(op->stage == CG_OP_MERGING);
     if (op->merge_step == 0) {
         if (merges_all(op)) {
             op->merge_step = 1;
             read_blocks(op, op->first, op->count, op->scratch->data);
             return;
         }
-        if (head_bytes(op) != 0 || (op->count == 1 && tail_bytes(op) != 0)) {
-            read_blocks(op, op->first, 1, op->scratch->data);
-            return;
-        }
-        op->merge_step = 1;
-    }
-    if (op->merge_step == 1) {
         if (op->count > 1 && tail_bytes(op) != 0) {
             read_blocks(op, op->first + op->count - 1, 1, op->scratch->data + CG_BLOCK_SIZE);
             return;
         }
+        op->merge_step = 1;
+    }
+    if (op->merge_step == 1 && (head_bytes(op) != 0 || op->count == 1)) {
+        if (op->ahead == NULL || CG_DEFECT(CHAIN_READS_STORED_BLOCK)) {
+            read_blocks(op, op->first, 1, op->scratch->data);
+            return;
+        }
+        const uint8_t *block = cg_chain_block(op);
+        if (block == NULL) {
+            cg_chain_hold(op);
+            return;
+        }
+        memcpy(op->scratch->data, block, CG_BLOCK_SIZE);
     }
     merged(op);
 }
@@ -228,7 +235,7 @@ static void start_merge(struct cg_op *op) {
         return;
     }
     op->stage = CG_OP_MERGING;
-    merge_next(op);
+    cg_op_merge(op);
 }
 
 static void start_trim(struct cg_op *op) {

@@ -176,6 +176,7 @@ void cg_op_propose(struct cg_op *op) {
         int result = log_entry(op);
         if (result == 0) {
             note_proposed(op);
+            cg_chain_wake(op);
             return;
         }
         op->logged = 0;

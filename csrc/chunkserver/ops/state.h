@@ -1,9 +1,10 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
 // What only the files of this folder see, in the order in which an operation meets them: mutate.c
-// (the way in) - leader_gate.c (who may mutate and read) - op.c (range locks) - owner.c (whose a
-// chunk is) - prepare.c (edge blocks) - propose.c (into the log) - admission.c (who has room) -
-// commit.c (committed entries: decided and answered) - apply.c (to chunk files). Reads: read.c.
+// (the way in) - leader_gate.c (who may mutate and read) - op.c (range locks) - chain.c
+// (adjacent writes) - owner.c (whose a chunk is) - prepare.c (edge blocks) - propose.c (into the
+// log) - admission.c (who has room) - commit.c (committed entries: decided and answered) - apply.c
+// (to chunk files). Reads: read.c.
 #ifndef CG_CHUNKSERVER_OPS_STATE_H
 #define CG_CHUNKSERVER_OPS_STATE_H
 
@@ -17,19 +18,25 @@
 #define CG_ZERO_PIECES (CG_CHUNK_SIZE_MAX / CG_ZERO_PIECE)
 #define CG_UNABLE_MAX  1024U
 
+// No chain grows while so many bytes are proposed but not yet in the chunk files. Their buffers may
+// be twice as large, which is half of the memory that a chunkserver has for requests.
+#define CG_CHAIN_UNWRITTEN_MAX (16U << 20)
+
 struct cg_ops {
     struct cg_store *store;
     struct cg_list free_ops;
     uint32_t ops_made;
     uint32_t ops_active;
     uint32_t ops_parked;  // applied, waiting for an earlier one
-    uint32_t ops_decided; // in stage DECIDED
+    uint32_t ops_decided; // in stage DECIDED, or committed and held in a chain
     struct cg_list free_reads;
     uint32_t reads_made;
     uint32_t reads_active;
     uint32_t pruning_count;  // prunes that are punching their holes
     struct cg_list to_apply; // answered: applied last, after the answers went
     struct cg_deferred apply_work;
+    struct cg_list unheld; // links of chains that may be able to continue
+    struct cg_deferred unheld_work;
 
     struct cg_fair fair;
     struct cg_deferred fair_work;
@@ -80,7 +87,7 @@ struct cg_op {
     struct cg_list node;      // free, on the chunk's inflight or waiting, another's attached
     struct cg_list unapplied; // on the copyset's list
     struct cg_list attached;  // retries of the same request that came meanwhile, by `node`
-    struct cg_list stalled;   // on ops->to_apply, ops->stalled, or the chunk's waiting_home
+    struct cg_list stalled;   // on ops->to_apply, unheld, stalled, or the chunk's waiting_home
     struct cg_store *store;
     struct cg_mutation request;
     struct cg_fair_ticket ticket;
@@ -88,6 +95,9 @@ struct cg_op {
     enum cg_op_stage stage;
     uint32_t first; // blocks, locked or to be locked
     uint32_t count;
+    struct cg_op *ahead;  // the write that has locked its first block too (chain.c)
+    struct cg_op *behind; // the write whose `ahead` it is
+    bool held;            // it waits for `ahead`
     bool locked;
     bool answered;
     bool effect; // committed and to be applied
@@ -139,6 +149,26 @@ struct cg_read {
     struct cg_fair_read fair;
     struct cg_log_read asked;
 };
+
+static inline bool cg_ops_overlap(const struct cg_op *a, const struct cg_op *b) {
+    return a->first < b->first + b->count && b->first < a->first + a->count;
+}
+
+// ---- chain.c
+// For an operation that would have to wait for its range: the locked write that it may join
+// instead, or NULL.
+struct cg_op *cg_chain_find(const struct cg_op *op);
+// Call it just before cg_op_lock.
+void cg_chain_join(struct cg_op *op, struct cg_op *ahead);
+// The operation has unlocked its range. Its neighbours keep the blocks that they shared with it.
+void cg_chain_leave(struct cg_op *op);
+// The content of the operation's first block in the entry of the write ahead. NULL: there is no
+// entry yet, or the operation could take effect without that entry.
+const uint8_t *cg_chain_block(const struct cg_op *op);
+// Holds the operation until cg_chain_wake is called for the write ahead. cg_ops_resume_links then
+// continues with it, never inside that call.
+void cg_chain_hold(struct cg_op *op);
+void cg_chain_wake(const struct cg_op *ahead);
 
 // ---- admission.c
 // Whether the operation may make new blocks, so that it has to claim room.
@@ -229,10 +259,14 @@ void cg_op_end(struct cg_op *op, cg_status status, uint32_t mismatch);
 void cg_ops_pump(struct cg_chunk *chunk);
 // Ends those that are not committed.
 void cg_ops_fail_waiting(struct cg_chunk *chunk, cg_status status);
+// The work of ops->unheld.
+void cg_ops_resume_links(struct cg_deferred *deferred);
 
 // ---- prepare.c
 // The range is locked: takes the operation up to the log, or ends it.
 void cg_op_start(struct cg_op *op);
+// Continues an operation in stage MERGING.
+void cg_op_merge(struct cg_op *op);
 
 // ---- propose.c
 // Fills op->change from the request, for `count` blocks from `first` on.
@@ -256,7 +290,8 @@ void cg_commit_unloadable(struct cg_chunk *chunk);
 void cg_commit_give_up(struct cg_chunk *chunk);
 
 // ---- apply.c
-// The range of an operation with effect is locked: it is applied after the answers went.
+// The range of an operation with effect is locked: it is applied after the answers went, and after
+// the write ahead.
 void cg_op_apply(struct cg_op *op);
 // It is applied, or has no effect.
 void cg_op_applied(struct cg_op *op);

@@ -92,6 +92,9 @@ test('store-salvage', executable('test_store_salvage', 'test_store_salvage.c', '
 test('store-apply', executable('test_store_apply', 'test_store_apply.c', 'dropped_stores.c',
   objects: [simstore, sim], dependencies: [store_dep, cmocka_dep]), suite: 'limits', timeout: 60)
 
+test('store-chain', executable('test_store_chain', 'test_store_chain.c', 'dropped_stores.c',
+  objects: [simstore, sim], dependencies: [store_dep, cmocka_dep]), timeout: 60)
+
 test('store-bypass', executable('test_store_bypass', 'test_store_bypass.c', 'dropped_stores.c',
   objects: [simstore, sim], dependencies: [store_dep, cmocka_dep]), timeout: 60)
 

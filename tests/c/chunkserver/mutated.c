@@ -53,6 +53,9 @@ uint32_t mutation_stream_next(struct mutation_stream *stream, struct cg_mutation
                               uint32_t chunk_size) {
     uint32_t chunk = stream->chunk;
     uint32_t size = chunk_size / 8 * (1 + mutation->offset / 4096 % 5);
+    if (stream->misaligned) {
+        size = 1 + mutation->offset % (mutation->size % 3 == 0 ? 1500 : 20000);
+    }
     mutation->kind = CG_MUTATE_WRITE;
     mutation->no_hole = false;
     mutation->offset = stream->offset;

@@ -21,6 +21,7 @@ void mutation_equalize_checksums(const struct cg_mutation *mutation, uint8_t *da
 struct mutation_stream {
     uint32_t chunk; // counts up without limit
     uint32_t offset;
+    bool misaligned; // most writes end inside a block, and some are shorter than one
 };
 
 // Makes the mutation the stream's next write, and returns its chunk.

@@ -213,7 +213,10 @@ static void run_seed(uint64_t seed) {
     bool spoils = !failures && !full && !crowded && !clone && seed % 3 != 0 && seed % 5 >= 2;
     storemodel_init(model, &disk, &options);
     model->clone = clone;
-    model->streams = seed % 7 >= 5;
+    model->streams = seed % 7 >= 5 || seed % 5 == 3;
+    for (unsigned i = 0; i < MODEL_COPYSETS; i++) {
+        model->stream[i].misaligned = seed % 5 == 3;
+    }
     model->full_disk = full || crowded;
     for (int life = 0; life < LIVES; life++) {
         must_open(model);

@@ -193,6 +193,12 @@ static void a_lagging_follower_gets_no_payload_that_was_moved(void);
 
 static void run_seed(uint64_t seed) {
     bool streams = seed % 7 >= 5;
+    bool misaligned = seed % 5 == 3;
+    if ((CG_DEFECT(CHAIN_READS_STORED_BLOCK) || CG_DEFECT(CHAIN_APPLIED_IN_ANY_ORDER) ||
+         CG_DEFECT(CHAINED_ACROSS_EPOCHS)) &&
+        !misaligned) {
+        return; // other seeds hardly have adjacent writes
+    }
     if (CG_DEFECT(MOVED_PAYLOAD_SENT)) {
         a_lagging_follower_gets_no_payload_that_was_moved(); // random data has other checksums
         return;
@@ -229,8 +235,11 @@ static void run_seed(uint64_t seed) {
         options.checkpoint_interval_ns = 1; // with each tick
     }
     trio_init(trio, seed, &options);
-    trio->streams = streams;
     bool scans = 4 * trio->options.direct_bytes < TRIO_CHUNK_SIZE;
+    trio->streams = streams || misaligned;
+    for (unsigned i = 0; i < TRIO_COPYSETS; i++) {
+        trio->stream[i].misaligned = misaligned;
+    }
     trio->neighbour = with_neighbour && seed % 3 == 2;
     restart_due(trio, true);
     for (unsigned turn = 0; turn < TURNS; turn++) {
@@ -256,7 +265,7 @@ static void run_seed(uint64_t seed) {
             break;
         }
         // Checkpoints release the shadows that were not swapped.
-        if (trio->streams && trio->node[turn % TRIO_NODES].up && trio_pick(trio, 2) == 0) {
+        if (streams && trio->node[turn % TRIO_NODES].up && trio_pick(trio, 2) == 0) {
             cg_store_checkpoint(trio->node[turn % TRIO_NODES].store);
         }
         // One after the other reads slowly for some turns: blocks are long on their way home.

@@ -389,7 +389,8 @@ void trio_mutate(struct trio *trio) {
         // As in a clone: zeros that are no holes, on all replicas.
         m->clone = m->kind == CG_MUTATE_ZERO && (m->offset | m->size) % CG_BLOCK_SIZE == 0 &&
                    trio_pick(trio, 2) == 0;
-        m->has_epoch = m->has_client && trio_pick(trio, 2) == 0;
+        // Only writes that agree in this form a chain.
+        m->has_epoch = m->has_client && trio_pick(trio, stream.misaligned ? 16 : 2) != 1;
         if (m->has_epoch && m->epoch > 0 && trio_pick(trio, 8) == 0) {
             m->epoch--;
         }
