@@ -109,9 +109,9 @@ unsigned cg_local_pieces(const struct cg_local_reader *reader,
                          const struct cg_local_pending *pending, struct cg_local_piece *out,
                          unsigned room);
 
-// From this length on, an event loop reads uncached data with O_DIRECT (disk_read.c). Shorter
-// sequential reads gain more from the kernel's read-ahead.
-#define CG_LOCAL_LONG (512U << 10)
+// From this length on, uncached data is read with O_DIRECT (disk_read.c), also from a follower.
+// Shorter sequential reads gain more from the kernel's read-ahead.
+#define CG_LOCAL_LONG (256U << 10)
 
 // Whether the page cache seems to have the data. A miss makes the kernel read one page only.
 bool cg_local_seems_cached(const struct cg_local_pending *pending);

@@ -9,7 +9,6 @@
 #include "volume/chunks/local/local.h"
 #include "volume/chunks/requests/requests.h"
 
-#define LENGTH_MIN (256U << 10)
 // A replica that takes longer than this is left alone for SLOW_NS.
 #define WAIT_NS (250 * CG_NS_PER_MS)
 #define SLOW_NS (10 * CG_NS_PER_S)
@@ -84,7 +83,7 @@ static bool find_replica(struct replica_read *read) {
 bool vol_replica_read(struct vol_request *request, void (*send)(struct vol_request *request)) {
     struct cg_volume *volume = request->volume;
     const struct vol_copyset *copyset = request->copyset;
-    if (request->length < LENGTH_MIN || volume->local == NULL || copyset->peer_count < 2 ||
+    if (request->length < CG_LOCAL_LONG || volume->local == NULL || copyset->peer_count < 2 ||
         (request->chunk_offset | request->length) % VOL_BLOCK != 0) {
         return false;
     }
