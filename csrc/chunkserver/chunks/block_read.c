@@ -248,6 +248,31 @@ static void read_around(struct cg_file_op *op) {
                        read->data + read->filled, op->length, op->offset, &read->unreadable);
 }
 
+// After an error, reads the next run of data block by block. Errors in holes must not count,
+// because cg_read_around gives up after a few.
+static void submit_around(struct cg_block_read *read) {
+    struct cg_disk *disk = read->chunk->copyset->store->disk;
+    uint32_t at = read->filled / CG_BLOCK_SIZE, crc, piece;
+    for (; at < read->count && is_hole(read, read->first + at, &crc); at++) {
+        // It may be written before it is verified.
+        cg_fill_unreadable(read->data + (size_t)at * CG_BLOCK_SIZE, CG_BLOCK_SIZE);
+    }
+    read->filled = at * CG_BLOCK_SIZE;
+    if (at == read->count) {
+        file_was_read(read);
+        return;
+    }
+    read->op.opcode = CG_FILE_CALL;
+    read->op.call = read_around;
+    read->op.offset = next_piece(read, &piece);
+    uint32_t run = 1;
+    while (run < piece / CG_BLOCK_SIZE && !is_hole(read, read->first + at + run, &crc)) {
+        run++;
+    }
+    read->op.length = (uint64_t)run * CG_BLOCK_SIZE;
+    disk->ops->submit(disk, &read->op);
+}
+
 static void read_done(struct cg_file_op *op) {
     struct cg_block_read *read = CG_CONTAINER_OF(op, struct cg_block_read, op);
     struct cg_store *store = read->chunk->copyset->store;
@@ -258,13 +283,7 @@ static void read_done(struct cg_file_op *op) {
             finish(read, CG_STATUS(OVERLOAD));
             return;
         }
-        read->filled &= ~(CG_BLOCK_SIZE - 1);
-        op->opcode = CG_FILE_CALL;
-        op->call = read_around;
-        uint32_t piece;
-        op->offset = next_piece(read, &piece);
-        op->length = piece;
-        store->disk->ops->submit(store->disk, op);
+        submit_around(read);
         return;
     }
     read->filled += (uint32_t)op->result;

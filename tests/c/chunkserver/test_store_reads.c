@@ -543,6 +543,23 @@ static void a_read_repeats_a_failed_read_ahead_that_it_waits_for(void **state) {
     assert_int_equal(1, disk.counts.buffered_reads);
 }
 
+static void unreadable_holes_do_not_fail_a_read(void **state) {
+    (void)state;
+    begin();
+    mutate(CG_MUTATE_TRIM, CHUNK, 1, 40, 0);
+    settle();
+    char path[CG_CHUNK_PATH_MAX];
+    simstore_path(CHUNK, path);
+    for (uint64_t block = 1; block <= 40; block++) {
+        assert_int_equal(
+            0, simdisk_lose(s.sim, path, CG_CHUNK_DATA_OFFSET + block * CG_BLOCK_SIZE, 0));
+    }
+    drop_cache();
+    read_blocks(CHUNK, 0, 64);
+    struct cg_bad_block bad;
+    assert_int_equal(0, cg_store_bad_blocks(s.store, 0, &bad, 1));
+}
+
 // ---- Its limits
 
 // Begins a stream in each chunk, and returns the memory that this takes until it has expired.
@@ -614,6 +631,7 @@ int main(void) {
         TEST(a_replica_is_removed_while_the_disk_reads_ahead),
         TEST(damage_ahead_is_reported_by_the_read_that_needs_it),
         TEST(a_read_repeats_a_failed_read_ahead_that_it_waits_for),
+        TEST(unreadable_holes_do_not_fail_a_read),
         TEST(unused_buffers_are_few_and_expire),
         TEST(buffers_take_a_part_of_the_pool_at_most),
         TEST(little_is_wasted_on_streams_that_end_at_once),
