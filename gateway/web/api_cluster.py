@@ -1,13 +1,11 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The API of the cluster as a whole: health, disks, file systems, users, events and jobs."""
 
-from dataclasses import replace
 from typing import Annotated
 
 from fastapi import APIRouter, Path
 
 from gateway.api import problems
-from gateway.api.audit import EVENTS_MAX, AuditEvent
 from gateway.api.copysets import Copyset, Copysets, Retirement
 from gateway.api.logins import Login
 from gateway.api.users import UserInfo
@@ -111,13 +109,6 @@ def list_filesystems(user: User, selection: Selected) -> Page[FileSystemInfo]:
 def list_users(user: User, selection: Selected) -> Page[UserInfo]:
     """As `copygate user list`."""
     return selection.page(user.cluster.users.list())
-
-
-@route(router, "GET /audit-events")
-def list_audit_events(user: User, selection: Selected) -> Page[AuditEvent]:
-    """As `copygate cluster audit`: up to 1,000 events, newest first."""
-    found = user.cluster.audit_events(selection.search.strip(), limit=EVENTS_MAX)
-    return replace(selection, search="").page(found)
 
 
 @route(router, "GET /jobs")

@@ -23,6 +23,7 @@ from gateway.web import (
     api_cluster,
     api_exports,
     api_volumes,
+    audit,
     backup_pages,
     connect_pages,
     login,
@@ -48,11 +49,12 @@ def create_app(site: Site) -> ASGIApp:
         redirect_slashes=False,
     )
     app.state.site = site
-    for module in (api_cluster, api_volumes, api_exports, api_backups, account):
+    for module in (api_cluster, api_volumes, api_exports, api_backups, account, audit):
         app.include_router(module.router, prefix=API)
     for router in (
         login.router,
         account.pages,
+        audit.pages,
         pages.router,
         connect_pages.router,
         backup_pages.router,

@@ -161,11 +161,6 @@ def filesystems(request: Request, user: User, selection: Selected) -> Response:
     return render(request, "filesystems", page=page, findings=findings)
 
 
-@router.get("/audit")
-def audit(request: Request, user: User, selection: Selected) -> Response:
-    return render(request, "audit", page=api_cluster.list_audit_events(user, selection))
-
-
 @router.get("/users")
 def users(request: Request, user: User, selection: Selected) -> Response:
     if not user.is_admin:

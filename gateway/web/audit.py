@@ -1,0 +1,26 @@
+# SPDX-License-Identifier: BSD-3-Clause
+"""The audit log, in the API and as a page."""
+
+from dataclasses import replace
+
+from fastapi import APIRouter, Request, Response
+
+from gateway.api.audit import EVENTS_MAX, AuditEvent
+from gateway.web.render import render
+from gateway.web.routes import Page, Selected, route
+from gateway.web.site import User
+
+router = APIRouter(tags=["Cluster"])
+pages = APIRouter()
+
+
+@route(router, "GET /audit-events")
+def list_audit_events(user: User, selection: Selected) -> Page[AuditEvent]:
+    """As `copygate cluster audit`: up to 1,000 events, newest first."""
+    found = user.cluster.audit_events(selection.search.strip(), limit=EVENTS_MAX)
+    return replace(selection, search="").page(found)
+
+
+@pages.get("/audit")
+def audit(request: Request, user: User, selection: Selected) -> Response:
+    return render(request, "audit", page=list_audit_events(user, selection))
