@@ -26,6 +26,10 @@
 // More of them may not fill the log further than this: new entries and votes go on.
 #define FULL_EIGHTHS 7U
 
+// A full log grows to twice its capacity, and no copy is made beyond this. Copies that a restart
+// has cut short would otherwise leave no room for the votes and installs that let the log shrink.
+#define LAST_QUARTERS 7U
+
 struct move_append {
     struct cg_wal_append append;
     struct cg_copyset_log *log;
@@ -155,6 +159,7 @@ void log_relocate_go_on(struct cg_copyset_log *log) {
     if (log->move.next == 0 || log->move.ended || log_retired(log)) {
         return;
     }
+    const struct cg_wal *wal = log->set->wal;
     bool room = true;
     while (room && log->move.next <= last_appended(log)) {
         if (log->move.in_flight >= COPIES_IN_FLIGHT) {
@@ -162,6 +167,10 @@ void log_relocate_go_on(struct cg_copyset_log *log) {
         }
         const struct log_slot *slot = log_index_at(&log->index, log->move.next);
         if (slot == NULL) { // delivered and forgotten: nothing is in the way any more
+            log_relocate_cancel(log);
+            return;
+        }
+        if (cg_wal_used(wal) > cg_wal_capacity(wal) / 4 * LAST_QUARTERS) {
             log_relocate_cancel(log);
             return;
         }

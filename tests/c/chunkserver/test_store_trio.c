@@ -498,6 +498,8 @@ static bool run_batch(uint64_t from, uint64_t to) {
             // The power fails between a copied state's file and its record in the log, which had
             // had a checkpoint without the entries before it.
             run_seed(2576);
+            // Restarts cut short the copies of undelivered entries in a log that is full.
+            run_seed(389);
         }
         for (uint64_t seed = from; seed < to; seed++) {
             run_seed(seed);
