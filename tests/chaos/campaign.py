@@ -44,6 +44,7 @@ from chaos.overrun import VOLUME as FILLER
 from chaos.schedule import Episode, Site, draw, majority_serves, meets_outdated_replicas
 from chaos.secured import SKEW_MAX_S, Identities
 from chaos.snapshots import Snapshots
+from chaos.streams import STREAM
 from chaos.volumes import VolumeChanges
 
 _APPS = ("app1", "app2")
@@ -78,6 +79,7 @@ class Campaign:
         self._volumes: VolumeChanges | None = None
         self._snapshots: Snapshots | None = None
         self._aging: Beside | None = None
+        self._streams: Beside | None = None
         self._overruns: list[int] = []  # the state copies that followed each
         hosts = [*self._metadata, *self._hosts, *_APPS, *filter(None, [self._witness])]
         self._network = Network(hosts, folder, seed=seed)
@@ -104,7 +106,7 @@ class Campaign:
 
     @property
     def _beside(self) -> list[Beside]:
-        return [one for one in (self._volumes, self._snapshots, self._aging) if one is not None]
+        return [*filter(None, (self._volumes, self._snapshots, self._aging, self._streams))]
 
     @property
     def cluster(self) -> Cluster:
@@ -154,8 +156,9 @@ class Campaign:
                 self._volumes = VolumeChanges(self._cluster, "app2", "volumes")
             volumes = {role.volume for role in self._roles()}
             if site.aging:
-                volumes |= {AGED, BARE, FILLER}
+                volumes |= {AGED, BARE, FILLER, STREAM}
                 self._aging = Beside(self._cluster, "app2", "aging")
+                self._streams = Beside(self._cluster, "app2", "streams")
             if options.snapshots:
                 self._snapshots = Snapshots(self._cluster, "app1", "snapshots")
             kinds = {disk.kind for disk in self._cluster.disks.values()}
