@@ -50,20 +50,18 @@ static inline void cg_blockmap_clear(uint8_t *map, uint32_t first, uint32_t coun
 
 // The number of blocks from `first` on, at most `count`, that have the same bit as `first`.
 static inline uint32_t cg_blockmap_run(const uint8_t *map, uint32_t first, uint32_t count) {
-    bool set = cg_blockmap_test(map, first);
-    uint8_t whole = set ? 0xff : 0;
+    uint32_t whole = cg_blockmap_test(map, first) ? 0xff : 0;
     uint32_t length = 0;
     while (length < count) {
         uint32_t block = first + length;
-        if (block % 8 == 0 && count - length >= 8 && map[block / 8] == whole) {
-            length += 8;
-        } else if (cg_blockmap_test(map, block) == set) {
-            length++;
-        } else {
+        uint32_t different = (map[block / 8] ^ whole) >> (block % 8);
+        if (different != 0) {
+            length += (uint32_t)__builtin_ctz(different);
             break;
         }
+        length += 8 - block % 8;
     }
-    return length;
+    return length < count ? length : count;
 }
 
 // True if any of the blocks is set.

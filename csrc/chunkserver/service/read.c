@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: BSD-3-Clause
 //
 // The methods that only look.
+#include <assert.h>
 #include <inttypes.h>
 #include <pb_decode.h>
 #include <pb_encode.h>
@@ -10,6 +11,7 @@
 
 #include "base/blockmap.h"
 #include "base/crc32c.h"
+#include "base/varint.h"
 #include "chunkserver/service/state.h"
 
 static void release_buffer(void *argument) {
@@ -36,23 +38,23 @@ struct runs {
     uint32_t count;
 };
 
-static bool encode_runs(pb_ostream_t *stream, const struct runs *runs) {
+// A run takes at most a byte for each of its blocks.
+static size_t put_runs(const struct runs *runs, uint8_t out[CG_BLOCKMAP_BLOCKS]) {
+    assert(runs->first + runs->count <= CG_BLOCKMAP_BLOCKS);
+    uint8_t *end = out;
     for (uint32_t at = 0; at < runs->count;) {
         uint32_t length = cg_blockmap_run(runs->blocks, runs->first + at, runs->count - at);
         bool set = cg_blockmap_test(runs->blocks, runs->first + at);
-        if (!pb_encode_varint(stream, (uint64_t)length << 1 | (set ? 1U : 0U))) {
-            return false;
-        }
+        end = cg_varint_put(end, (uint64_t)length << 1 | (set ? 1U : 0U));
         at += length;
     }
-    return true;
+    return (size_t)(end - out);
 }
 
-static bool encode_runs_field(pb_ostream_t *stream, const pb_field_t *field, void *const *arg) {
-    const struct runs *runs = *arg;
-    pb_ostream_t sizing = PB_OSTREAM_SIZING;
-    return encode_runs(&sizing, runs) && pb_encode_tag(stream, PB_WT_STRING, field->tag) &&
-           pb_encode_varint(stream, sizing.bytes_written) && encode_runs(stream, runs);
+static bool encode_bytes(pb_ostream_t *stream, const pb_field_t *field, void *const *arg) {
+    const struct iovec *bytes = *arg;
+    return pb_encode_tag(stream, PB_WT_STRING, field->tag) &&
+           pb_encode_string(stream, bytes->iov_base, bytes->iov_len);
 }
 
 static struct runs runs_of(const struct cg_chunk_request *r, const uint8_t *blocks) {
@@ -78,9 +80,11 @@ static void answer_runs(struct cg_server_request *request, const struct cg_read_
         .servedRequests =
             cg_latency_count(&stats->read_latency) + cg_latency_count(&stats->write_latency),
     };
+    uint8_t buffered[CG_BLOCKMAP_BLOCKS];
+    struct iovec encoded = {buffered, put_runs(runs, buffered)};
     if (runs->count > 0) {
-        response.blockRuns.funcs.encode = encode_runs_field;
-        response.blockRuns.arg = runs;
+        response.blockRuns.funcs.encode = encode_bytes;
+        response.blockRuns.arg = &encoded;
     }
     cg_server_reply(request, curve_chunkserver_ChunkResponse_fields, &response, data, data != NULL,
                     buffer != NULL ? release_buffer : NULL, buffer);
