@@ -51,6 +51,17 @@ def verify(client: Client, path: str, expected: Checksums) -> None:
     assert not wrong, f"{path} has wrong data in the chunks {wrong}"
 
 
+def write(volume: Volume, data: bytes | bytearray, offset: int) -> None:
+    """Waits for space, because one disk can be full while another is away."""
+
+    def written() -> bool:
+        with suppress(NoSpaceError):
+            return volume.pwrite(data, offset) == len(data)
+        return False
+
+    wait_until(written, "free space", interval=0.1)
+
+
 class _Aging:
     """The only writer of a volume. It adds the snapshots that it creates to `known`."""
 
@@ -87,13 +98,7 @@ class _Aging:
 
     def _write(self, number: int, start: int, length: int) -> None:
         data = self._pick.randbytes(length)
-
-        def written() -> bool:
-            with suppress(NoSpaceError):  # one disk can be full while another is away
-                return self._volume.pwrite(data, number * _CHUNK + start) == length
-            return False
-
-        wait_until(written, "free space", interval=0.1)
+        write(self._volume, data, number * _CHUNK + start)
         self._chunks[number][start : start + length] = data
 
     def _trim(self, number: int, start: int, length: int) -> None:
