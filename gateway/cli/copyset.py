@@ -231,7 +231,8 @@ def _show_forced(losses: Sequence[api.Loss]) -> None:
 @click.argument("chunkserver", type=CHUNKSERVER)
 @click.option(
     "--to", "target", type=CHUNKSERVER,
-    help="Chunkserver that receives the replicas (default: the emptiest suitable disks).",
+    help="Chunkserver that receives the replicas (default: the emptiest suitable disks). A copyset "
+    "that already has a member in its zone goes to another disk.",
 )  # fmt: skip
 @click.option(
     "--cancel", is_flag=True,

@@ -196,7 +196,8 @@ def _disks(status: Status) -> Iterator[str]:
     elif single:
         yield (
             f"if {'its disk is' if len(single) == 1 else 'their disks are'} lost: start a "
-            f"chunkserver on an empty disk, then run: copygate retire {single[0].id} --to NEW-ID"
+            "chunkserver on an empty disk in the same zone or a new one, then run: "
+            f"copygate retire {single[0].id} --to NEW-ID"
         )
     for server in [s for s in away if not s.copysets and s.server not in dead][:SHOWN]:
         yield f"if the empty chunkserver {server.id} is gone: copygate retire {server.id} --forget"

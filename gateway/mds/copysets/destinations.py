@@ -30,10 +30,7 @@ class Destinations:
     def grant(self, record: st.CopysetRecord, source: int, target: int | None) -> int:
         """Books space for the replica that leaves `source`, on `target` or on the best disk, and
         returns the disk. Raises ClusterRefusalError if the rules allow none."""
-        disks = self._disks.chunkservers
-        others = [i for i in copysets.chunkservers_of(record) if i != source and i in disks]
-        zones = {disks[i].zone: i for i in others}
-        replica = Replica(record.logical_pool_id, self.size(record), zones)
+        disks, replica = self._disks.chunkservers, self._replica(record, source)
         if target is None:
             target = self._choose(record, source, replica)
         elif target not in disks:  # it registered in this very moment
@@ -47,8 +44,9 @@ class Destinations:
                 )
             elif obstacle is Obstacle.ZONE:
                 zone = disks[target].zone
+                member = self._zones(record, source)[zone]
                 why = (
-                    f"is in the same zone ({zone!r}) as chunkserver {zones[zone]} of copyset "
+                    f"is in the same zone ({zone!r}) as chunkserver {member} of copyset "
                     f"{copysets.name(record)}: losing that zone would lose two replicas"
                 )
             elif obstacle is Obstacle.SPACE:
@@ -60,18 +58,39 @@ class Destinations:
         self._load[target] += 1
         return target
 
-    def _choose(self, record: st.CopysetRecord, source: int, replica: Replica) -> int:
+    def instead_of(self, record: st.CopysetRecord, source: int, target: int | None) -> int | None:
+        """Another disk for the replica if the zone of `target` has a member of the copyset already.
+        Otherwise, or if no other disk qualifies, `target`."""
+        replica = self._replica(record, source)
+        if target is None or target not in self._disks.chunkservers:
+            return target
+        is_taken = self._disks.obstacle(target, replica) is Obstacle.ZONE
+        return (is_taken and self._best(source, replica)) or target
+
+    def _zones(self, record: st.CopysetRecord, source: int) -> dict[str, int]:
+        """The members that stay, by their zones."""
+        disks = self._disks.chunkservers
+        return {
+            disks[i].zone: i for i in copysets.chunkservers_of(record) if i != source and i in disks
+        }
+
+    def _replica(self, record: st.CopysetRecord, source: int) -> Replica:
+        return Replica(record.logical_pool_id, self.size(record), self._zones(record, source))
+
+    def _best(self, source: int, replica: Replica) -> int | None:
         disks = self._disks.chunkservers
         candidates = disks.keys() - {source}
-        found = self._disks.choose(replica, candidates, lambda i: self._load[i] / disks[i].capacity)
-        if found is not None:
+        return self._disks.choose(replica, candidates, lambda i: self._load[i] / disks[i].capacity)
+
+    def _choose(self, record: st.CopysetRecord, source: int, replica: Replica) -> int:
+        if (found := self._best(source, replica)) is not None:
             return found
         name, pool_name = copysets.name(record), self._pool(replica.pool)
         why = (
             f"no online chunkserver in a suitable zone can replace it in copyset {name}; add a "
             f"chunkserver to pool {pool_name}"
         )
-        if self._disks.lacks_space(replica, candidates):
+        if self._disks.lacks_space(replica, self._disks.chunkservers.keys() - {source}):
             why = (
                 f"the other disks of pool {pool_name} do not have enough free space; none can take "
                 f"copyset {name} ({format_size(replica.size)}) and keep {HEADROOM:.0%} free; add a "

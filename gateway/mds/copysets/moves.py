@@ -178,9 +178,11 @@ def retire(
             continue  # it has a replica too many, which the scheduler removes first
         if source not in (*copysets.voters_of(copyset), *changes.outdated_of(txn, copyset)):
             continue  # a stray, which goes when its leader reports
-        _check_members(txn, copyset, source, target)
+        # The balancer may have given a new disk some of these copysets already.
+        destination = destinations.instead_of(copyset, source, target)
+        _check_members(txn, copyset, source, destination)
         _check_equal(servers, destinations, copyset, source)
-        ends = (destinations.grant(copyset, source, target), source)
+        ends = (destinations.grant(copyset, source, destination), source)
         begin.append(partial(changes.begin, txn, copyset, ends, st.ChangeRecord.LEAVING, now_us))
     for one in begin[:STEP]:
         one()

@@ -54,6 +54,33 @@ async def test_commands_refuse_a_disk_of_another_pool(trio):
     assert (await trio.status()).healthy
 
 
+@pytest.mark.parametrize("zones", ["abcc", "abcd", "abcda", "abcde"])
+async def test_lost_disk_is_rebuilt_with_the_new_disk_as_target_in_any_zone(mds, zones):
+    """Disk 3 is lost, and the last one is new. The balancer has given it replicas meanwhile."""
+    model = await Model(mds).start(4, default=3)
+    for zone in zones[:-1]:
+        await model.add(zone)
+    await model.settle()
+    lost = model.disks[3]
+    await model.lose(lost, seconds=60)
+    new = await model.add(zones[-1])
+    if zones[-1] not in zones[:-1]:
+        key = next(key for key in sorted(model.groups) if lost in model.voters(key))
+        source = next(disk for disk in model.voters(key) if disk is not lost)
+        await mds.client.move_replica(key, source.id, new.id)
+    await model.settle()
+    await model.retire(lost, new)
+    await model.settle()
+    for key in model.groups:
+        assert len({disk.zone for disk in model.voters(key) if disk.alive}) == 3
+
+
+async def test_retire_names_the_zone_if_no_disk_can_stand_in_for_the_target(trio):
+    beside_first = await trio.add("a")
+    with pytest.raises(CopygateError, match="same zone"):
+        await trio.retire(trio.disks[3], beside_first)
+
+
 async def test_replica_in_another_pool_is_reported_and_repaired_after_a_restart(trio):
     def as_an_earlier_release_did(txn):
         changes.begin(txn, records.find(txn, *FIRST), (4, 3), st.ChangeRecord.ASKED, 1)
