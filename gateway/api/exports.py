@@ -4,6 +4,7 @@
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +14,7 @@ from gateway.api import (
     export_connections,
     export_floating,
     export_guards,
+    export_portals,
     export_script,
     export_state,
     gateway_portals,
@@ -201,8 +203,9 @@ class Exports:
         moves between the gateways in its subnet. The call then waits until one of them has it.
 
         Without `force`, raises BusyError for a block size that does not suit the volume's
-        partitions, for another volume's former LUN, and if a host that is logged in would lose
-        the disk, the right to write it or its CHAP account.
+        partitions, for another volume's former LUN, for a portal that its running gateway could not
+        serve, and if a host that is logged in would lose the disk, the right to write it or its
+        CHAP account.
         """
         if floating is not None and (gateway or portals or group is not None or network):
             raise InvalidArgumentError(
@@ -266,12 +269,6 @@ class Exports:
             address = record.floating if floating is None else floating
             return export_floating.choose(session, record, address)
 
-        def check(old: ExportRecord, new: ExportRecord) -> None:
-            export_floating.check_change(session, old, new)
-            export_guards.check_releases(session, old, new, force=force)
-            if not force:
-                export_guards.check_accounts(session, old, new, whole=chap is not None)
-
         done = put_change(
             session,
             change,
@@ -282,7 +279,7 @@ class Exports:
             choose_gateways=choose,
             fixed_portals=subnet is not None,
             refuse_reuse=lun is not None and not force,
-            check=check,
+            check=partial(self._check_step, force=force, replaces_accounts=chap is not None),
         )
         here = self._local("settle", revision=done.revision, iqn=done.iqn)
         result = Exported(
@@ -354,6 +351,16 @@ class Exports:
         self._local("settle", revision=revision, iqn=iqn)
         unconfirmed = export_confirmation.wait(self._session, iqn, revision, serving.get(iqn, ()))
         return Unexported(path, iqn, changed=True, unconfirmed=unconfirmed)
+
+    def _check_step(
+        self, old: ExportRecord, new: ExportRecord, *, force: bool, replaces_accounts: bool
+    ) -> None:
+        session = self._session
+        export_floating.check_change(session, old, new)
+        export_guards.check_releases(session, old, new, force=force)
+        if not force:
+            export_guards.check_accounts(session, old, new, whole=replaces_accounts)
+            export_portals.check_change(session, old, new)
 
     def _settled_paths(self, volume: str) -> tuple[ExportGateway, ...]:
         """A gateway confirms a change before it has opened a new target's LUNs and portals."""

@@ -162,7 +162,8 @@ _RUN_DIR = click.option(
 @click.option(
     "--force", is_flag=True,
     help="Allow a change that takes the disk or its CHAP account from a host that is logged in, a "
-    "block size that does not suit the partitions, and a LUN that another volume has had.",
+    "block size that does not suit the partitions, a LUN that another volume has had, and a portal "
+    "that cannot be served yet.",
 )  # fmt: skip
 @_RUN_DIR
 @pass_app

@@ -445,11 +445,13 @@ class MdsClient:
         known_revision: int | None = None,
         wait_s: float = 0,
         report: ex.GatewayReport | None = None,
+        on_checks: Callable[[Sequence[ex.PortalCheck]], None] = lambda _: None,
     ) -> tuple[int, Sequence[ex.ExportEntry] | None]:
         """The revision of all exports, and ours, without secrets. With ``known_revision`` it waits
         for another one, at most ``wait_s`` (10 at most), and returns None if there is none. Raises
         ForeignError when another cluster's server answers than the first time: what that one does
-        not have may be served all the same. ``report`` is how the gateway that asks serves."""
+        not have may be served all the same. ``report`` is how the gateway that asks serves,
+        and ``on_checks`` gets the portals that it is asked to check."""
         request = ex.ListExportsRequest(report=report)
         if known_revision is not None:
             request.known_revision = known_revision
@@ -462,6 +464,7 @@ class MdsClient:
                 hint="start the metadata server of the original cluster",
             )
         self._exports_of = response.cluster_uuid
+        on_checks(response.checks)
         if response.revision == known_revision:
             return response.revision, None
         return response.revision, list(response.exports)

@@ -67,7 +67,7 @@ REPEATABLE = {
     *("FetchAuthority", "Reissue", "SetBlockSize", "GetTimeline"),
     *("GetLogin", "ListLogins", "AuthorizeIo", "WebServers", "FindVolumes", "GetPassword"),
     *("ListLosses", "RecordUnit", "RecordDisks", "NoteBackupTarget"),
-    *("ListClients", "ListAuditEvents", "GetSetup", "ReportNetwork", "PlanStop"),
+    *("ListClients", "ListAuditEvents", "GetSetup", "ReportNetwork", "PlanStop", "CheckPortals"),
 }
 """Methods that may be called again when it is not known what became of a call."""
 _QUERIES = ("Get", "List", "Find", "Check", "Await", "Watch")

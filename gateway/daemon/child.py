@@ -274,7 +274,9 @@ class Supervisor:
                 self.failure = reason_of(error)
                 self.settled.set()
                 pause_s = backoff.take()
-                log.error("%s; retrying in %.1f s", self.failure, pause_s)
+                log.error(
+                    "cannot start %s: %s; retrying in %.1f s", self.name, self.failure, pause_s
+                )
                 if process is not None:
                     await terminate(process, self.name, self._stop_timeout_s)
                 process = reader = None

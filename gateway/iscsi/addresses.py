@@ -18,6 +18,7 @@ from pathlib import Path
 from gateway.iscsi import rules
 
 ADDRESSES_MAX = 32
+ABSENT = "this machine does not have its address"
 _SCANNED_MAX = 1024
 _TABLE_READS = 3
 _SIOCGIFCONF, _SIOCGIFFLAGS, _SIOCGIFNETMASK = 0x8912, 0x8913, 0x891B
@@ -50,11 +51,19 @@ def assigned() -> set[str]:
 
 def connections(ip: str, port: int) -> list[str]:
     """The other ends of the established TCP connections to an address of this machine, sorted."""
-    found = []
-    for peer, peer_port in re.findall(rf": {_in_table(ip, port)} (\w+):(\w+) 01 ", _tcp_table(ip)):
-        packed = b"".join(struct.pack("I", int(word, 16)) for word in re.findall(".{8}", peer))
-        found.append(rules.format_portal(str(ipaddress.ip_address(packed)), int(peer_port, 16)))
-    return sorted(found)
+    found = re.findall(rf": {_in_table(ip, port)} (\w+):(\w+) 01 ", _tcp_table(ip))
+    return sorted(_from_table(*peer) for peer in found)
+
+
+def listening(wildcard: str, port: int) -> list[str]:
+    """Where this machine listens on a TCP port, in the family of the wildcard address."""
+    found = re.findall(rf": (\w+):({port:04X}) \S+ 0A ", _tcp_table(wildcard))
+    return [_from_table(*own) for own in found]
+
+
+def _from_table(ip: str, port: str) -> str:
+    packed = b"".join(struct.pack("I", int(word, 16)) for word in re.findall(".{8}", ip))
+    return rules.format_portal(str(ipaddress.ip_address(packed)), int(port, 16))
 
 
 def peer_uid(own: tuple[str, int], peer: tuple[str, int]) -> int | None:
@@ -108,7 +117,7 @@ def unreachable(portals: Iterable[str]) -> dict[str, str]:
                 continue
             interfaces = [name for packed, name in assigned if packed == address.packed]
             if not interfaces and not _is_routed_here(address):
-                found[portal] = "this machine does not have its address"
+                found[portal] = ABSENT
             elif interfaces and not any(_has_link(sock, name) for name in interfaces):
                 found[portal] = f"interface {interfaces[0].decode(errors='replace')} has no link"
     return found

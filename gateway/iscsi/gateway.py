@@ -11,7 +11,7 @@ import contextlib
 import hashlib
 import logging
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -39,7 +39,7 @@ from gateway.iscsi.plan import Wanted
 from gateway.iscsi.portals import Portals
 from gateway.iscsi.records import Access
 from gateway.iscsi.target import Target
-from gateway.proto.export_pb2 import GatewayReport
+from gateway.proto.export_pb2 import GatewayReport, PortalCheck
 from gateway.proto.iscsi_pb2 import ExportRecord
 from gateway.records import Volume
 from gateway.rpc.curvebs import ROOT_OWNER
@@ -90,6 +90,7 @@ class Gateway:
         self._portals = Portals(self._claims.await_luns, self._users)
         self._logins = Logins(self._targets)
         self._problems: dict[str, str] = {}
+        self._checked: Sequence[PortalCheck] = ()
         self._lost: dict[str, str] = {}
         self._lost_s = -FOLLOW_S
         self._volumes: dict[str, Volume] = {}
@@ -320,7 +321,7 @@ class Gateway:
         # What is only being set up is told soon again.
         is_settled = not self._leaving and all(t.serving or t.reason for t in report.targets)
         wait_s = FOLLOW_S if is_settled else SETTING_UP_S
-        call = asyncio.ensure_future(self._client.list_exports(known, wait_s, report))
+        call = asyncio.ensure_future(self._client.list_exports(known, wait_s, report, self._check))
         poke = asyncio.ensure_future(self._poke.wait())
         try:
             await asyncio.wait({call, poke}, return_when=asyncio.FIRST_COMPLETED)
@@ -330,7 +331,16 @@ class Gateway:
             for task in (call, poke):
                 task.cancel()
             await asyncio.gather(call, poke, return_exceptions=True)
-        return await self._client.list_exports(known, report=self._report())
+        return await self._client.list_exports(known, 0, self._report(), self._check)
+
+    def _check(self, checks: Sequence[PortalCheck]) -> None:
+        """The next report has the answers."""
+        for one in checks:
+            try:
+                one.problem = self._portals.problem(one.portal, is_floating=one.floating)
+            except InvalidArgumentError as error:
+                one.problem = error.message
+        self._checked = checks
 
     def _check_portals(self) -> None:
         targets = self._targets.values()
@@ -348,6 +358,8 @@ class Gateway:
         """How the targets are served, for those who ask at other gateways."""
         report = GatewayReport(gateway=self.access.gateway, metrics=self._page_address)
         report.installation.CopyFrom(installation.THIS.describe())
+        report.checks_portals = True
+        report.checked.extend(self._checked)
         report.revision = max(self._done, 0)
         report.withdrawing = max(self._leaving.values(), default=0)
         for ip, interface in addresses.of_this_machine(omitted=self._holder.floating_ips()):

@@ -3,14 +3,17 @@
 
 import asyncio
 import contextlib
+import errno
 import socket
 from collections.abc import Callable, Set
 
 from gateway.errors import BusyError
-from gateway.iscsi import rules
+from gateway.iscsi import addresses, rules
 
 PAUSE_S = 0.1
 """How long a socket is ignored when the process has no descriptor left."""
+PORT_IN_USE = "another program uses the port"
+NO_ADDRESS = "its machine does not have that address"
 _IP_FREEBIND = 15
 
 
@@ -40,6 +43,16 @@ def _cannot_listen(portal: str, error: OSError) -> BusyError:
     )
 
 
+def refusal(gateway: str, portal: str, problem: str) -> BusyError:
+    """For an export that is not recorded because of a `Listeners.problem`."""
+    hint = "choose another portal"
+    if problem == PORT_IN_USE:
+        hint += ", or stop the program that `ss -tlnp` shows on that machine"
+        if rules.parse_portal(portal)[1] == rules.DEFAULT_PORT:
+            hint += "; for Debian's own target, run `systemctl disable --now tgt`"
+    return BusyError(f"gateway {gateway} cannot serve the portal {portal}: {problem}", hint=hint)
+
+
 class Listeners:
     """A wildcard portal's socket also serves the other portals of its port, because the kernel
     allows no second one. `on_connection` gets each new connection, which does not block. A
@@ -56,8 +69,27 @@ class Listeners:
 
     def check(self, portal: str) -> None:
         """Raises BusyError if another process has the portal, or it is not this machine's."""
+        self._try(portal, is_floating=self._is_floating(portal))
+
+    def problem(self, portal: str, *, is_floating: bool = False) -> str:
+        """Why a portal that no target has yet could not be served. Empty if it could."""
+        if not is_floating and (lost := addresses.unreachable([portal]).get(portal)):
+            return NO_ADDRESS if lost == addresses.ABSENT else lost
+        parts = [portal]
+        if rules.is_wildcard(portal) and self._conflicting(portal):  # our sockets hide the others
+            parts += addresses.listening(*rules.parse_portal(portal))
+        try:
+            for part in parts:
+                self._try(part, is_floating=is_floating)
+        except BusyError as error:
+            cause = error.__cause__
+            is_taken = isinstance(cause, OSError) and cause.errno == errno.EADDRINUSE
+            return PORT_IN_USE if is_taken else error.message
+        return ""
+
+    def _try(self, portal: str, *, is_floating: bool) -> None:
         is_ours = portal in self._sockets or bool(self._conflicting(portal))
-        _bind(portal, is_floating=self._is_floating(portal), any_port=is_ours).close()
+        _bind(portal, is_floating=is_floating, any_port=is_ours).close()
 
     def set(self, portals: Set[str]) -> dict[str, BusyError]:
         """Listens at exactly these portals, and returns those at which that fails. `[::]` serves

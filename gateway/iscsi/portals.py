@@ -64,6 +64,10 @@ class Portals:
         """Raises BusyError if the portal cannot be opened."""
         self._listeners.check(portal)
 
+    def problem(self, portal: str, *, is_floating: bool) -> str:
+        """See Listeners.problem."""
+        return self._listeners.problem(portal, is_floating=is_floating)
+
     def open(self, target: Member, portal: str, tgtd: Handover) -> None:
         """Raises BusyError."""
         self.check(portal)

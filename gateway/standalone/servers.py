@@ -116,10 +116,11 @@ async def start(session: Session, plan: Plan, stack: contextlib.AsyncExitStack) 
         await supervisor.start()
         stack.push_async_callback(supervisor.stop)
         nbdkit_pid = supervisor.pid
-    iscsi = await serve_iscsi(local, plan, stack, mds) if plan.iscsi is not None else None
     ready = describe(plan, mds, disks, endpoint)
     if plan.web is not None:
         ready = await serve_web(local, plan, ready, stack)
+    # Last, so that no export's portal can take the port of another server.
+    iscsi = await serve_iscsi(local, plan, stack, mds) if plan.iscsi is not None else None
     seconds = round(time.monotonic() - began, 3)
     return replace(ready, iscsi=iscsi, nbdkit_pid=nbdkit_pid, seconds=seconds)
 

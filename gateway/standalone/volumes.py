@@ -19,6 +19,7 @@ from gateway.volumes.names import volume_path
 lazy from gateway.client.mds import MdsClient
 lazy from gateway.iscsi import control, export_records, records, rules
 lazy from gateway.iscsi.export_records import list_exports, put_change
+lazy from gateway.iscsi.listeners import Listeners, refusal
 lazy from gateway.iscsi.records import Change
 lazy from gateway.mds.server import MdsServer
 lazy from gateway.proto.iscsi_pb2 import ExportRecord
@@ -114,23 +115,32 @@ def _record_exports(session: Session, plan: Plan, gateway: str) -> int:
             for kept in _differences(record, replace(change, gateway=gateway), asked):
                 log.warning("the export of %s %s; see `copygate iscsi export`", path, kept)
         if record is None:
-            _create_export(session, change)
+            _create_export(session, change, gateway)
         elif plan.read_only:
             put_change(session, change)
     return list_exports(session)[0]
 
 
-def _create_export(session: Session, change: Change) -> None:
-    """A volume that is a replica or cannot be read does not keep the others from being served."""
+def _create_export(session: Session, change: Change, gateway: str) -> None:
+    """A volume that is a replica, cannot be read or would get a portal that cannot be served does
+    not keep the others from being served."""
     try:
-        size = put_change(session, change).detected_block_size
+        done = put_change(session, change, check=lambda _, new: _check_portals(gateway, new))
     except ConfigError, ExistsError, InvalidArgumentError:
         raise
     except CopygateError as error:
-        log.warning("%s is not exported: %s", change.volume, error)
+        reason = "; ".join(filter(None, (str(error), error.hint)))
+        log.warning("%s is not exported: %s", change.volume, reason)
     else:
-        if size:
+        if size := done.detected_block_size:
             log.warning("%s: block size of %d bytes detected in its content", change.volume, size)
+
+
+def _check_portals(gateway: str, record: ExportRecord) -> None:
+    """The gateway will run in this process, and does not listen yet."""
+    for portal in (p for one in record.gateways if one.gateway == gateway for p in one.portals):
+        if problem := Listeners(lambda _: None).problem(portal):
+            raise refusal(gateway, portal, problem)
 
 
 def _differences(record: ExportRecord, plan: Change, portal: str | None) -> Iterator[str]:

@@ -69,7 +69,7 @@ def test_each_gateway_is_a_portal_group(iscsi: Iscsi, gateways: Callable[..., Is
     other.daemon.start()
     (portal,) = iscsi.export("a", "--group", "5")["portals"]
     # Of another machine, as it seems; here it cannot be served.
-    remote = ("--portal", "192.0.2.7:3260", "--allow-remote", "--anyone")
+    remote = ("--portal", "192.0.2.7:3260", "--allow-remote", "--anyone", "--force")
     other.export("a", "--group", "700", *remote, status=None)
     expected = {portal: "5", "192.0.2.7:3260": "700"}
 

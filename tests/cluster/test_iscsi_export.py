@@ -218,7 +218,7 @@ def test_a_port_in_use_is_said_and_taken_when_it_is_free(iscsi: Iscsi) -> None:
         other.bind(("127.0.0.1", 0))
         other.listen()
         portal = f"127.0.0.1:{other.getsockname()[1]}"
-        answer = iscsi.export("a", "--portal", portal, status=1)
+        answer = iscsi.export("a", "--portal", portal, "--force", status=1)
         assert answer["state"] == "not served"
         assert "address already in use" in answer["reason"]
         assert portal in answer["reason"]

@@ -154,7 +154,8 @@ def test_wildcard_shares_its_port_but_does_not_expose_other_targets(iscsi: Iscsi
     other, initiator = f"127.0.0.2:{port}", "iqn.2026-11.test:raw"
     wildcard = "--portal", f"0.0.0.0:{port}", "--allow-remote", "--acl", initiator
     with socket.create_server(("127.0.0.3", int(port))):
-        assert "in use" in iscsi.command("export", "b", *wildcard, status=1).stdout
+        assert "another program" in iscsi.command("export", "b", *wildcard, status=None).stderr
+        assert "in use" in iscsi.command("export", "b", *wildcard, "--force", status=1).stdout
         wait_until(lambda: answer(portal, "a") == "a")
     wait_until(lambda: answer(other, "b") == "b")
     assert [answer(portal, "a"), answer(portal, "b")] == ["a", "b"]

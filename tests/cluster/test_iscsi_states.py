@@ -414,6 +414,7 @@ def test_portal_in_use_blocks_no_other(iscsi):
     free = f"127.0.0.1:{free_port()}"
     with socket.create_server(("127.0.0.1", 0)) as other:
         taken = f"127.0.0.1:{other.getsockname()[1]}"
-        assert taken in iscsi.export("a", "--portal", taken, "--portal", free, status=1)["reason"]
+        both = "--portal", taken, "--portal", free, "--force"
+        assert taken in iscsi.export("a", *both, status=1)["reason"]
         wait_until(lambda: reaches(free), "the free portal")
     wait_until(lambda: reaches(taken), "the other portal", interval=0.2)

@@ -27,6 +27,7 @@ WAITS = {
     "GetState",
     "AwaitState",
     "ListExports",
+    "CheckPortals",
     "WatchFile",
     "CreateSnapShot",
     "FollowDescriptions",

@@ -84,13 +84,14 @@ class Shared:
             "GetExport": self._exports.get,
             "PutExport": self._exports.put,
             "DeleteExport": self._exports.delete,
+            "CheckPortals": self._exports.check_portals,
         }
         service = ex.DESCRIPTOR.services_by_name["ExportService"]
 
         def handler(name: str) -> Handler:
             return self._handler(name, functions[name], getattr(ex, f"{name}Response"))
 
-        return methods_of(service, handler, waits={"ListExports"})
+        return methods_of(service, handler, waits={"ListExports", "CheckPortals"})
 
     def _handler(
         self,

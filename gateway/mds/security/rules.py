@@ -189,6 +189,7 @@ RULES: dict[str, dict[str, Rule | Maker]] = {
         "GetExport": Rule(ALL_VOLUMES),  # with the CHAP secrets
         "PutExport": _ADMINISTER,
         "DeleteExport": _ADMINISTER,
+        "CheckPortals": Rule(ADMIN),
     },
     "copygate.moves.MoveService": {
         "GetMove": lambda r: Rule(OBSERVERS, reads=(r.fileName,)),

@@ -16,8 +16,10 @@ from functools import partial
 from typing import Any
 
 from gateway import releases
+from gateway.health.paths import SILENCE_S
 from gateway.mds.copysets import identity
 from gateway.mds.shared import lun_history
+from gateway.mds.shared.portal_checks import PortalChecks
 from gateway.mds.store import (
     Space,
     Transaction,
@@ -343,6 +345,7 @@ class Exports:
         self._changed = asyncio.Event()
         self._closed = False
         self._refreshes = 0
+        self._checks = PortalChecks(lambda: self.changed({}))
         self._gateways: dict[str, tuple[float, ex.GatewayReport]] = {}
         """When each was heard last, and what it said."""
 
@@ -368,6 +371,7 @@ class Exports:
             response: ex.ListExportsResponse = await self._run(partial(listing, caller=caller))
             if request.HasField("report") and not request.report.installation.knows_accounts:
                 _mark_ignored_accounts(request.report, response.exports)
+            response.checks.extend(self._checks.waiting_for(request.report))
             known = request.HasField("known_revision")
             if not known or response.revision != request.known_revision:
                 if request.logins_of:
@@ -375,7 +379,7 @@ class Exports:
                 self._tell_gateways(response, loop.time(), logins=bool(request.logins_of))
                 return response
             left_s = deadline - loop.time()
-            if self._closed or left_s <= 0 or refreshes != self._refreshes:
+            if self._closed or left_s <= 0 or refreshes != self._refreshes or response.checks:
                 response.ClearField("exports")
                 return response
             try:
@@ -394,6 +398,7 @@ class Exports:
             raise RefusalError(ns.kClientVersionNotMatch, reason)
         self._gateways.pop(report.gateway, None)
         self._gateways[report.gateway] = (now_s, report)
+        self._checks.hear(report)
         while len(self._gateways) > GATEWAYS_MAX:
             del self._gateways[next(iter(self._gateways))]  # heard longest ago
 
@@ -447,6 +452,12 @@ class Exports:
         caller = self._caller_of(request)
         await self._run(lambda txn: delete(txn, caller, request.iqn, request.expected_revision))
         return ex.DeleteExportResponse(statusCode=ns.kOK)
+
+    async def check_portals(self, request: ex.CheckPortalsRequest) -> ex.CheckPortalsResponse:
+        able = {one.gateway for one in self.gateways(SILENCE_S) if one.checks_portals}
+        checks = [one for one in request.checks if one.gateway in able]
+        await self._checks.ask(checks)
+        return ex.CheckPortalsResponse(checks=checks)
 
     def changed(self, _: Mapping[bytes, object]) -> None:
         """Listens to Space.EXPORTS: those who wait look again."""

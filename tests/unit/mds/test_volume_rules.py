@@ -119,7 +119,8 @@ UNGUARDED = {
         GetFileInfo ListDir GetAllocatedSize GetFileSize FindFileMountPoint ListSnapShot
         CheckSnapShotStatus GetSnapShotFileSegment GetChunkServerListInCopySets ListExports
         GetExport Status ListCopysets ListDaemons ListPools GetTopology GetAttributes FindVolumes
-        AuthorizeIo GetClusterInfo GetConditions GetTimeline ListClients ListAuditEvents""",
+        AuthorizeIo GetClusterInfo GetConditions GetTimeline ListClients ListAuditEvents
+        CheckPortals""",
     "records a job's result, which every state must be able to show": "RecordJob ForgetJobs",
     "creates a volume, or says where its restore is served": """
         CreateFile CreateCloneFile CreateLink RestoreFile""",
