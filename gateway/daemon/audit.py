@@ -7,6 +7,7 @@ import logging
 import os
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable
 from datetime import UTC, datetime
 from pathlib import Path
@@ -25,6 +26,9 @@ WINDOW_S = 10.0
 REFUSALS_PER_CALLER = 20
 REFUSALS_MAX = 200
 """Refusals that are written in one window, of one user at one host and in total."""
+FAILED = "failed"
+"""The result of a refusal for another reason than access. Such refusals have limits of their own,
+so that they cannot hide a denial."""
 
 
 class AuditLog:
@@ -41,8 +45,8 @@ class AuditLog:
         self._now_s = now_s
         self._lock = threading.RLock()
         self._window_s = now_s()
-        self._written: dict[tuple[str, str], int] = {}
-        self._refusals = 0
+        self._written: Counter[tuple[bool, str, str]] = Counter()
+        self._refusals: Counter[bool] = Counter()
         self._suppressed = 0
         self._failing = False
 
@@ -63,15 +67,16 @@ class AuditLog:
         **details: object,
     ) -> None:
         """Records a refusal, or only counts it if there are too many."""
-        caller = (user, host_of(address))
+        is_failure = details.get("result") == FAILED
+        caller = (is_failure, user, host_of(address))
         with self._lock:
             self.flush()
-            written = self._written.get(caller, 0)
-            if written >= REFUSALS_PER_CALLER or self._refusals >= REFUSALS_MAX:
+            written = self._written[caller]
+            if written >= REFUSALS_PER_CALLER or self._refusals[is_failure] >= REFUSALS_MAX:
                 self._suppressed += 1
                 return
             self._written[caller] = written + 1
-            self._refusals += 1
+            self._refusals[is_failure] += 1
             who = {"user": user, "address": address, "volume": volume}
             self._write("refusal", action=action, **who, reason=reason, **details)
 
@@ -94,7 +99,8 @@ class AuditLog:
                 self._write("suppressed", refusals=self._suppressed)
             self._window_s = self._now_s()
             self._written.clear()
-            self._refusals = self._suppressed = 0
+            self._refusals.clear()
+            self._suppressed = 0
 
     def recent(self, search: str, limit: int) -> list[str]:
         """The newest lines that contain `search`, of the last RECENT_BYTES. Raises OSError."""

@@ -100,9 +100,14 @@ class Connection:
         """The last 24 hours, as `copygate report` shows them. Needs the role admin or monitor."""
         return daily_report(self._session)
 
-    def audit_events(self, search: str = "", *, limit: int = 100) -> list[AuditEvent]:
-        """The recent changes and refusals that contain `search`, newest first. Needs `admin`."""
-        return recent_events(self._session, search, limit)
+    def audit_events(
+        self, search: str = "", *, limit: int = 100, internal: bool = False
+    ) -> list[AuditEvent]:
+        """The recent changes and refusals that contain `search`, newest first. Needs `admin`.
+
+        `internal` includes the daemons' own calls.
+        """
+        return recent_events(self._session, search, limit, internal=internal)
 
     def close(self) -> None:
         """Closes the connection to the MDS. Open volumes stay open."""

@@ -15,12 +15,16 @@ pages = APIRouter()
 
 
 @route(router, "GET /audit-events")
-def list_audit_events(user: User, selection: Selected) -> Page[AuditEvent]:
-    """As `copygate cluster audit`: up to 1,000 events, newest first."""
-    found = user.cluster.audit_events(selection.search.strip(), limit=EVENTS_MAX)
+def list_audit_events(
+    user: User, selection: Selected, *, internal: bool = False
+) -> Page[AuditEvent]:
+    """As `copygate cluster audit`: up to 1,000 events, newest first. `internal` includes the
+    daemons' own calls."""
+    found = user.cluster.audit_events(selection.search.strip(), limit=EVENTS_MAX, internal=internal)
     return replace(selection, search="").page(found)
 
 
 @pages.get("/audit")
-def audit(request: Request, user: User, selection: Selected) -> Response:
-    return render(request, "audit", page=list_audit_events(user, selection))
+def audit(request: Request, user: User, selection: Selected, *, internal: bool = False) -> Response:
+    page = list_audit_events(user, selection, internal=internal)
+    return render(request, "audit", page=page, internal=internal)

@@ -48,7 +48,7 @@ def _methods():
 METHODS = dict(_methods())
 
 
-def request_for(name, **fields):
+def request_for(name, /, **fields):
     """A request whose other required fields are zero, with the owner alice."""
     message = GetMessageClass(METHODS[name].input_type)(**fields)
     if "owner" in message.DESCRIPTOR.fields_by_name:

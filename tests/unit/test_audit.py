@@ -28,6 +28,15 @@ def test_flood_of_refusals_is_counted_and_hides_neither_changes_nor_other_caller
     assert (tmp_path / "log").stat().st_mode & 0o777 == 0o600
 
 
+def test_flood_of_failures_hides_no_denial(tmp_path):
+    log = AuditLog(tmp_path / "log", "mds", now_s=lambda: 0.0)
+    for host in range(audit.REFUSALS_MAX + 1):
+        log.refusal("Open", "absent", user="u", address=f"h{host % 11}:1", result=audit.FAILED)
+    log.refusal("Open", "denied", user="u", address="h0:1")
+    reasons = [record["reason"] for record in read(tmp_path / "log")]
+    assert reasons == ["absent"] * audit.REFUSALS_MAX + ["denied"]
+
+
 def test_full_file_is_rotated_and_the_oldest_is_dropped(tmp_path, monkeypatch):
     monkeypatch.setattr(audit, "FILE_BYTES_MAX", 1)
     log = AuditLog(tmp_path / "log", "mds")

@@ -1,12 +1,14 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """Checks every call against its rule and the caller's scope, and writes the audit log."""
 
-from collections.abc import Iterable
+import contextlib
+from collections.abc import Iterable, Set
 from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from gateway.daemon.audit import AuditLog
+from gateway.daemon.audit import FAILED, AuditLog
+from gateway.errors import NoSpaceError, StorageError
 from gateway.mds.doors import opened
 from gateway.mds.doors.admission import Admission, Caller, NoAuthorityError, user_name
 from gateway.mds.doors.answers import answer, refused
@@ -22,6 +24,7 @@ from gateway.mds.store.refusal import (
     RefusalError,
 )
 from gateway.mds.volumes import parents
+from gateway.proto import attributes_pb2 as at
 from gateway.proto import cluster_pb2 as cl
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto.web_pb2 import LoginRecord
@@ -43,28 +46,38 @@ class Guard:
 
     async def _handle(self, method: Method, request: Any, attachment: bytes, peer: Peer) -> Reply:
         rule = rules.rule_for(method.service, method.name, request)
-        record = partial(self._record, method, rule, request, peer)
+        entry = trail.Entry(method.name, rule, request)
         try:
             if peer.secret is not None:
                 peer = replace(peer, login=await self._find_login(method, peer, peer.secret))
-                record = partial(self._record, method, rule, request, peer)
+            if entry.needs_lookup:
+                with contextlib.suppress(StorageError, NoSpaceError):  # the call reports it
+                    await self._context.store.read(entry.look_up)
             reply = await self._serve(method, rule, request, attachment, peer)
         except BaseException as error:
+            record = partial(self._record, entry, peer, error)
             if _is_denial(error):
-                record(reason=str(error), **trail.outcome(error))
+                record(reason=str(error))
                 self._note_chunkserver(request, peer)
             elif isinstance(error, NoAuthorityError):
                 record(reason=str(error))
+            elif rule.audited and isinstance(error, ClusterRefusalError):
+                record(reason=str(error), result=FAILED)
             elif rule.audited and not _changed_nothing(error):
                 # A cancelled call's transaction may still commit. Strangers can cancel at will,
                 # so their calls are subject to the limit for refusals.
                 record(reason="the call was interrupted" if rule.public else None, result="unknown")
             raise
+        record = partial(self._record, entry, peer, reply.message)
         status = getattr(reply.message, "statusCode", ns.kOK)
         if status == ns.kOwnerAuthFail:
             record(reason=reply.detail)
-        elif rule.audited and status in (ns.kOK, ns.kStorageError):
-            record(result="ok" if status == ns.kOK else "unknown", **trail.outcome(reply.message))
+        elif not rule.audited or _is_without_effect(request, reply.message):
+            pass
+        elif status in (ns.kOK, ns.kStorageError):
+            record(result="ok" if status == ns.kOK else "unknown")
+        else:
+            record(reason=reply.detail or ns.StatusCode.Name(status), result=FAILED)
         return reply
 
     async def _find_login(self, method: Method, server: Peer, secret: bytes) -> LoginRecord:
@@ -194,23 +207,42 @@ class Guard:
 
     def _record(
         self,
-        method: Method,
-        rule: Rule,
-        request: Any,
+        entry: trail.Entry,
         peer: Peer,
+        response: Any,
+        *,
         reason: str | None = None,
-        **outcome: object,
+        result: str = "",
     ) -> None:
-        fields: dict[str, Any] = trail.describe(rule, request) | outcome
-        fields |= {"user": user_name(peer), "address": str(peer)}
+        """A denial has no `result`, and is never internal."""
+        is_internal = bool(result) and entry.is_internal(self._roles(peer), response)
+        if is_internal and result == FAILED:
+            return  # daemons repeat their calls, and log what fails
+        fields: dict[str, Any] = entry.facts(response) | ({"result": result} if result else {})
+        fields |= {"user": user_name(peer), "address": str(peer), "internal": is_internal}
         if peer.login is not None:
             fields |= {"login": peer.login.id, "via": user_name(replace(peer, login=None))}
         elif peer.principal is not None:
             fields["credential"] = f"{peer.principal.credential_id:016x}"
         if reason is None:
-            self._audit.change(method.name, **fields)
+            self._audit.change(entry.method, **fields)
         else:
-            self._audit.refusal(method.name, reason, **fields)
+            self._audit.refusal(entry.method, trail.masked(reason), **fields)
+
+    def _roles(self, peer: Peer) -> Set[str]:
+        """Those of the calling process. A web login is a person's, whatever its roles."""
+        with contextlib.suppress(RpcError):
+            return frozenset() if peer.login else self._admission.caller(peer).roles
+        return frozenset()
+
+
+def _is_without_effect(request: Any, response: Any) -> bool:
+    """A step that clients take in the normal course, and that has neither changed nor failed."""
+    if isinstance(request, ns.CreateFileRequest) and request.fileType == ns.INODE_DIRECTORY:
+        return bool(response.statusCode == ns.kFileExists)
+    if isinstance(response, at.SetAttributesResponse):
+        return response.statusCode == ns.kOK and not response.applied
+    return isinstance(response, ns.IncreaseFileEpochResponse) and response.mustProbe
 
 
 def _is_visible(user: User | None, path: str) -> bool:
@@ -244,4 +276,4 @@ def _is_denial(error: BaseException) -> bool:
 def _changed_nothing(error: BaseException) -> bool:
     if isinstance(error, NotLeaderError):
         return not error.in_doubt
-    return isinstance(error, ClusterRefusalError | RpcError)
+    return isinstance(error, RpcError)

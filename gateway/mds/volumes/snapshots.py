@@ -394,7 +394,7 @@ def listing(txn: Transaction, caller: Caller, path: str, numbers: list[int]) -> 
 
 
 def find(
-    txn: Transaction, caller: Caller, path: str, number: int = 0
+    txn: Transaction, caller: Caller | None, path: str, number: int = 0
 ) -> tuple[ns.FileInfo, st.SnapshotRecord]:
     """The volume and the snapshot that are named by "volume@name", or by the volume and a number.
     Refuses kSnapshotFileNotExists."""

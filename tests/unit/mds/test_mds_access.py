@@ -57,7 +57,7 @@ TABLE = {
         ChangeOwner PutExport DeleteExport BeginMove NoteMove CopySnapshot FenceMove FinishMove
         CancelMove Recover ForceCopyset ListLosses ApplyTopology StartScrub MoveReplica CancelChange
         TransferLeader SetPoolReplicas RetireChunkserver InitAuthority SetPolicy CreateToken
-        RenewAuthority CreateLink ListAuditEvents
+        RenewAuthority CreateLink ListAuditEvents CheckPortals
         ListTokens RevokeToken CreateUser ChangeUser RotateUser DeleteUser SetVolumeLimits""",
     "chunkserver": """
         RegisterChunkserver Heartbeat ReclaimDone PruneDone ReportInventory FollowDescriptions
@@ -374,7 +374,12 @@ async def test_audit_log_names_user_address_action_and_volume(gated, client):
     await client.call("ExtendFile", fileName="/one", newSize=GIB)  # fails, and changes nothing
     await client.call("GetFileInfo", fileName="/one")
     await client.refusal("DeleteFile", "grpc", fileName="/one2")
-    (change,), (refusal,) = gated.audit("change")[before:], gated.audit("refusal")
+    (change,), (failure, refusal) = gated.audit("change")[before:], gated.audit("refusal")
+    assert (failure["action"], failure["result"], "result" in refusal) == (
+        "ExtendFile",
+        "failed",
+        False,
+    )
     assert change["arguments"] == {"owner": "alice", "newSize": 2 * GIB}
     for record, what in ((change, ("ExtendFile", "/one")), (refusal, ("DeleteFile", "/one2"))):
         assert (record["user"], record["action"], record["volume"]) == ("carol", *what)
