@@ -314,6 +314,11 @@ def test_form_leads_to_the_powershell_script(page, up):
     page.locator("[name=via]").select_option("windows")
     expect(page.locator("[name=portals]:invalid")).to_have_count(1)
     page.locator("[name=portals]").fill("203.0.113.1:3260")
+    # The form has no Force, with which such a portal is accepted.
+    page.route(
+        "**/api/v1/exports/*",
+        lambda route: route.continue_(post_data=route.request.post_data_json | {"force": True}),
+    )
     follow(page, "Create and connect", "button")
     script = up.copygate("iscsi", "connect-script", "win", "--for", "windows").stdout
     assert page.locator("#script pre").text_content() == script
