@@ -4,12 +4,19 @@ volume has changed since, and writes what differs."""
 
 import contextlib
 from collections.abc import Callable, Iterator
+from datetime import UTC, datetime
 from uuid import UUID
 
 from gateway.backup.layout import Range, intersection, union
 from gateway.base.streams import parallel
 from gateway.base.timeouts import STORE_TIMEOUT
-from gateway.errors import NoSpaceError, StorageError, UnsupportedError
+from gateway.errors import (
+    ExistsError,
+    InvalidArgumentError,
+    NoSpaceError,
+    StorageError,
+    UnsupportedError,
+)
 from gateway.images.volume import erase
 from gateway.unfinished import ROLLBACK, is_temporary, undo_remedy
 from gateway.units import format_size
@@ -104,7 +111,7 @@ def replacing(  # noqa: PLR0917
     if keep and namespace.get(session, path).rewrite:
         monitor.notify(f"{path} is a mix of two states, so it is not saved as a snapshot")
     elif keep:
-        kept = snapshots.create(session, path)
+        kept = _save(session, path, operation)
         monitor.notify(f"current state of {path} saved as {kept.path}")
     has_begun = False
     try:
@@ -123,6 +130,14 @@ def replacing(  # noqa: PLR0917
                 + f"\n  to keep the content as it is: copygate volume accept {path}"
             )
         raise
+
+
+def _save(session: Session, path: str, operation: str) -> Snapshot:
+    name = f"before-{operation}-{datetime.now(UTC):%Y%m%dT%H%M%SZ}"
+    try:
+        return snapshots.create(session, f"{path}{MARK}{name}")
+    except ExistsError, InvalidArgumentError:  # twice in a second, or too long for this volume
+        return snapshots.create(session, path)
 
 
 def _data_in(old: Volume, changed: list[Range], monitor: Monitor) -> list[Range]:

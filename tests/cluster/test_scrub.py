@@ -215,8 +215,9 @@ def test_advice_works_after_a_rollback_finds_a_bad_block_that_clones_inherit(sta
     wait_until(lambda: _status(stack)["bad_blocks"], "a heartbeat")
 
     refused = stack.copygate("snapshot", "rollback", "disk@a", status=10).stderr
-    assert "unchanged" not in refused and "snapshot rollback /disk@2" in refused
-    assert advised(stack, "snapshot rollback") == [["snapshot", "rollback", "/disk@2"]]
+    assert "unchanged" not in refused and "snapshot rollback /disk@before-rollback-" in refused
+    [[*_, saved]] = advised(stack, "snapshot rollback")
+    assert saved.startswith("/disk@before-rollback-")
     follow_advice(stack, "snapshot rollback")
     assert same(_read(stack, BLOCK), new)
 
