@@ -69,6 +69,9 @@ class Volume:
     """With `rewrite`: the snapshot or backup that it copies, as it was named at the start."""
     promoted_from: str = ""
     """The snapshot of a replica from which it was cloned, also after a flatten or a move."""
+    deleted: datetime | None = None
+    """Only a search of the recycle bin sets this and `expires`."""
+    expires: datetime | None = None
 
     @property
     def is_read_only(self) -> bool:
@@ -113,6 +116,8 @@ class Volume:
             block_size=info.logicalBlockSize,
             may_be_torn=info.mayBeTorn,
             is_pending=info.pending,
+            deleted=datetime.fromtimestamp(info.deletedS, UTC) if info.deletedS else None,
+            expires=datetime.fromtimestamp(info.expiresS, UTC) if info.expiresS else None,
         )
 
 
@@ -167,7 +172,8 @@ def describe_client(client: ns.ClientInfo) -> str:
     process = client.process
     if not process.program:
         return address
-    return f"{process.program} (pid {process.pid}) on {process.host}, {address}"
+    served = "NBD client through " * (process.servesNbd or process.program == "nbdkit")
+    return f"{served}{process.program} (pid {process.pid}) on {process.host}, {address}"
 
 
 def check_range(what: str, value: int) -> None:

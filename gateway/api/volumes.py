@@ -6,7 +6,7 @@ import contextlib
 import uuid
 from dataclasses import dataclass, field, replace
 from datetime import datetime
-from itertools import islice
+from itertools import count, islice
 from threading import Event
 from typing import Literal, TypeGuard
 
@@ -20,11 +20,11 @@ from gateway.base.session import Session
 from gateway.base.timeouts import STORE_TIMEOUT
 from gateway.client._capabilities import Capability
 from gateway.client._requests import delete_request, purge_request
-from gateway.errors import BusyError, InvalidArgumentError, NotFoundError
+from gateway.errors import BusyError, InvalidArgumentError, NotFoundError, UnsupportedError
 from gateway.health.condition import Condition, with_link_error
 from gateway.health.volumes import conditions
 from gateway.proto import nameserver2_pb2 as ns
-from gateway.records import Volume
+from gateway.records import PAGE, Volume
 from gateway.rpc.curvebs import RECYCLE_BIN
 from gateway.transfer.move_result import MoveResult
 from gateway.units import format_size, parse_size
@@ -37,6 +37,7 @@ from gateway.volumes.writing import open_for_writing
 lazy from gateway.transfer.move import Move, cancel
 
 OVERCOMMIT_MAX = 20
+_SEE_DELETED = "see: copygate volume list --deleted"
 
 
 @dataclass(frozen=True)
@@ -118,6 +119,14 @@ class VolumeInfo:
         default=None, kw_only=True, compare=False, metadata=OMIT_IF_NONE
     )
     """Set by `list`, `search` and `details`, except with CurveBS."""
+    deleted: datetime | None = field(
+        default=None, kw_only=True, compare=False, metadata=OMIT_IF_NONE
+    )
+    """When the volume was deleted. Only `search` sets this and `expires`."""
+    expires: datetime | None = field(
+        default=None, kw_only=True, compare=False, metadata=OMIT_IF_NONE
+    )
+    """The earliest time at which the recycle bin destroys it. None: its state prevents that."""
 
 
 @dataclass(frozen=True)
@@ -266,16 +275,20 @@ class Volumes:
         deleted: bool = False,
         moving: bool = False,
         level: str | None = None,
+        directory: str = "",
     ) -> tuple[builtins.list[VolumeInfo], int]:
         """Returns a page of the volumes whose paths contain `text`, and the number of matches.
 
         `sort` is path, size, created or pool, with "-" in front for descending order. `deleted`
         searches the recycle bin, and `moving` only the volumes with an unfinished move. `level`
-        selects the volumes whose condition is "ok", "warning" or "fault".
+        selects the volumes whose condition is "ok", "warning" or "fault", and `directory` those at
+        any depth below it.
         """
+        below = volume_path(directory).rstrip("/") + "/" if directory else ""
         found, total = searching.find(
-            self._session, text, sort, offset, limit, deleted=deleted, moving=moving, level=level
-        )
+            self._session, text, sort, offset, limit,
+            deleted=deleted, moving=moving, level=level, below=below,
+        )  # fmt: skip
         return self._with_conditions([volume_info(one, one.name) for one in found]), total
 
     def search_directories(
@@ -469,26 +482,51 @@ class Volumes:
             details={"code": "kFileNotExists"},
         )
 
-    def recover(self, name: str, *, volume_id: int | None = None) -> VolumeInfo:
-        """Recovers a deleted volume under its original name, which must be free.
+    def recover(
+        self, name: str, *, volume_id: int | None = None, new_name: str | None = None
+    ) -> VolumeInfo:
+        """Recovers a deleted volume under its original name or `new_name`, which must be free.
 
         If several deleted volumes have that name, `volume_id` selects one. The default is the most
         recently deleted volume, or on CurveBS the most recently created one.
         """
         session, path = self._session, volume_path(name)
-        if namespace.find(session, path) is not None:
+        target = path if new_name is None else volume_path(new_name)
+        if namespace.find(session, target) is not None:
             raise BusyError(
                 "the name is already in use",
-                context={"volume": path},
-                hint="if `copygate volume list --deleted` shows a volume with this name, rename "
-                "the existing one first",
+                context={"volume": target},
+                hint="give the deleted volume another name, or rename the existing one first",
             )
+        new_path = target if target != path else ""
+        chosen = self._deleted_id(path, volume_id) if new_path else volume_id or 0
         try:
-            session.run(lambda mds: mds.recover(path, volume_id=volume_id or 0))
+            session.run(lambda mds: mds.recover(path, volume_id=chosen, new_path=new_path))
         except NotFoundError as error:
-            error.hint = error.hint or "see: copygate volume list --deleted"
+            if error.message.startswith("the directory "):
+                error.hint = "create the directory, or give the volume another name"
+            error.hint = error.hint or _SEE_DELETED
             raise
-        return self.get(path)
+        return self.get(target)
+
+    def _deleted_id(self, path: str, volume_id: int | None) -> int:
+        """The ID of the volume to recover under another name."""
+        found: builtins.list[Volume] = []
+        for offset in count(0, PAGE):
+            page, total = searching.find(self._session, path, "path", offset, PAGE, deleted=True)
+            found += (one for one in page if one.name == path and volume_id in (None, one.id))
+            if offset + PAGE >= total:
+                break
+        if not found:
+            wanted = f" with ID {volume_id}" if volume_id else ""
+            raise NotFoundError(f"no volume{wanted} was deleted at {path}", hint=_SEE_DELETED)
+        times = {one.deleted: one.id for one in found if one.deleted}
+        if not times:
+            raise UnsupportedError(
+                "recovering a volume under another name needs a metadata server of Copygate 0.8.0",
+                hint="finish the upgrade first",
+            )
+        return times[max(times)]
 
     @cancellation.operation
     def accept(self, name: str, *, take_over: bool = False) -> bool:
@@ -581,6 +619,8 @@ def volume_info(volume: Volume, path: str) -> VolumeInfo:
         partial_rollback=volume.partial_rollback or None,
         rewrite=volume.rewrite or None,
         held=volume.held or None,
+        deleted=volume.deleted,
+        expires=volume.expires,
     )
 
 

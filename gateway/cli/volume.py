@@ -339,18 +339,19 @@ def _in_bin(name: str, found: Volume | None) -> str:
 
 @volume.command("recover")
 @click.argument("name", type=VOLUME)
+@click.argument("new_name", required=False)
 @click.option(
     "--id", "volume_id", type=click.IntRange(1), default=None,
     help="ID of the volume to recover, if several deleted volumes have this name.",
 )  # fmt: skip
 @pass_app
-def recover(app: App, name: str, volume_id: int | None) -> None:
-    """Recover a deleted volume under its original name.
+def recover(app: App, name: str, new_name: str | None, volume_id: int | None) -> None:
+    """Recover a deleted volume under its original name, or as NEW_NAME.
 
     If several deleted volumes have that name, the most recently deleted volume is recovered.
     CurveBS recovers the most recently created one.
     """
-    found = Volumes(app).recover(name, volume_id=volume_id)
+    found = Volumes(app).recover(name, volume_id=volume_id, new_name=new_name)
     app.emit(found, lambda: click.echo(f"{found.path} recovered ({_size(found)})"))
 
 

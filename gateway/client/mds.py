@@ -308,10 +308,12 @@ class MdsClient:
         snapshots, unless they are to go with it."""
         await self.call(_requests.delete_request(path, with_snapshots=with_snapshots))
 
-    async def recover(self, path: str, *, volume_id: int = 0) -> None:
+    async def recover(self, path: str, *, volume_id: int = 0, new_path: str = "") -> None:
         """Brings a deleted volume back to ``path``, where it was; with several, the one deleted
-        last (on CurveBS, created last), or the one with ``volume_id``."""
-        request = ns.RecoverFileRequest(fileName=path)
+        last (on CurveBS, created last), or the one with ``volume_id``. ``new_path`` needs that."""
+        request = ns.RecoverFileRequest(fileName=new_path or path)
+        if new_path:
+            request.deletedAt = _absolute(path)
         if volume_id:
             request.fileId = volume_id
             if not await self._supports(Capability.SAFE_RECOVERY):
@@ -395,7 +397,15 @@ class MdsClient:
             token=1 + secrets.randbits(63),
             waitMs=int(wait_s * 1000),
         )
-        response = await self.call(request, wait_s=wait_s)
+        try:
+            response = await self.call(request, wait_s=wait_s)
+        except NotFoundError:  # the server has taken a part of the name for a directory or volume
+            for name in (path.partition("@")[2] for path in names):
+                if "/" in name or "@" in name:
+                    raise InvalidArgumentError(
+                        f"{name!r} is not a valid snapshot name: it must not contain / or @"
+                    ) from None
+            raise
         taken = zip(names, [response.snapShotFileInfo, *response.others], strict=True)
         return [
             Snapshot.of(info, f"{name.rpartition('/')[0]}/{info.fileName.rpartition('@')[0]}")

@@ -18,7 +18,7 @@ from gateway.mds.security import rules
 from gateway.mds.store import Transaction
 from gateway.mds.store.refusal import ClusterRefusalError, RefusalError
 from gateway.mds.store.seal import DamagedRecordError
-from gateway.mds.volumes import exported, leases, tree
+from gateway.mds.volumes import exported, leases, parents, tree
 from gateway.mds.volumes.files import PAGE_MAX
 from gateway.mds.volumes.search import VolumeIndex
 from gateway.proto import nameserver2_pb2 as ns
@@ -38,7 +38,7 @@ class Listings:
     ) -> None:
         self._context, self._admission = context, admission
         self._conditions, self._shared, self._audit = conditions, shared, audit
-        self._index = VolumeIndex(context.store)
+        self._index = VolumeIndex(context.store, context.config.keep_deleted_h)
 
     def handlers(self) -> dict[str, Handler]:
         """By method name."""
@@ -59,10 +59,11 @@ class Listings:
 
         async def work() -> web.FindVolumesResponse:
             select = await self._conditions.selector(request.level) if request.level else None
+            now_s = context.now_us() // 1_000_000
             try:
                 return await context.run(
                     lambda txn: self._index.find(
-                        txn, context.caller(request), scope, request, select
+                        txn, context.caller(request), scope, request, now_s=now_s, select=select
                     )
                 )
             except StorageError, NoSpaceError:  # it may have read changes that were rolled back
@@ -82,6 +83,16 @@ class Listings:
                 for target in (t for report in reports for t in report.targets if t.iqn == iqn):
                     yield from (session.initiator for session in target.logins.sessions)
 
+        def clones(txn: Transaction, file_id: int) -> Iterator[web.ListClientsResponse.Clone]:
+            needs = parents.needs(txn, file_id)
+            found = tree.by_id(txn, {clone for _, clone in needs})
+            for snapshot, (place, info) in ((n, found[i]) for n, i in sorted(needs) if i in found):
+                path, deleted = info.originalFullPathName or place, bool(info.originalFullPathName)
+                if f"{path}/".startswith(prefixes):
+                    yield web.ListClientsResponse.Clone(
+                        snapshot=snapshot, path=path, deleted=deleted
+                    )
+
         def describe(txn: Transaction) -> web.ListClientsResponse:
             if len(request.paths) > PAGE_MAX:
                 raise RefusalError(ns.kParaError, f"a request can name at most {PAGE_MAX} volumes")
@@ -94,6 +105,7 @@ class Listings:
                         path=path,
                         clients=leases.holders(txn, info, clock),
                         initiators=sorted(set(initiators(txn, info.id))),
+                        clones=clones(txn, info.id) if request.with_clones else (),
                     )
             return response
 

@@ -23,6 +23,14 @@ class Clients:
     """Those that have a session at its iSCSI target."""
 
 
+@dataclass(frozen=True, slots=True)
+class Clone:
+    """A volume that needs a snapshot. A `deleted` one has its original path."""
+
+    path: str
+    deleted: bool
+
+
 def find(
     session: Session,
     text: str,
@@ -34,6 +42,7 @@ def find(
     moving: bool = False,
     level: str | None = None,
     directories: bool = False,
+    below: str = "",
 ) -> tuple[list[Volume], int]:
     """A page of the matches, whose names are their paths, and the number of all matches."""
     if not (0 <= offset < 1 << 32 and 0 <= limit < 1 << 32):
@@ -43,11 +52,23 @@ def find(
     if level and deleted:
         raise InvalidArgumentError("a deleted volume has no condition")
     request = FindVolumesRequest(
-        search=text, sort=sort, offset=offset, limit=limit,
+        search=text or below, sort=sort, offset=offset, limit=limit, below=below,
         deleted=deleted, moving=moving, level=level, directories=directories,
     )  # fmt: skip
     page = session.call(request)
-    return [Volume.of(info) for info in page.volumes], page.total
+    # During a rolling upgrade, the MDS may ignore `below`.
+    found = [Volume.of(info) for info in page.volumes if info.fileName.startswith(below)]
+    return found, page.total - (len(page.volumes) - len(found))
+
+
+def clones(session: Session, path: str) -> dict[int, list[Clone]]:
+    """By the number of the volume's snapshot that they need."""
+    found: dict[int, list[Clone]] = {}
+    with contextlib.suppress(UnsupportedError):
+        for volume in session.call(ListClientsRequest(paths=[path], with_clones=True)).volumes:
+            for one in volume.clones:
+                found.setdefault(one.snapshot, []).append(Clone(one.path, one.deleted))
+    return found
 
 
 def clients(session: Session, paths: Sequence[str]) -> dict[str, Clients]:

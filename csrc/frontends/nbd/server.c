@@ -19,6 +19,7 @@
 #include "base/limit.h"
 #include "base/log.h"
 #include "frontends/nbd/server_internal.h"
+#include "volume/mds/gateway_name.h"
 
 #define CONNECTIONS_MAX 1024U
 #define INFLIGHT_MAX    512U // requests of a connection
@@ -284,6 +285,7 @@ static int create_client(struct nbd_server *server, const struct nbd_server_opti
         .error = options->error,
         .error_size = options->error_size,
     };
+    cg_mds_name_nbd_server();
     return cg_client_create_at(&client_options, home, &server->client);
 }
 

@@ -7,4 +7,7 @@
 // All clients of the process must run on the calling thread.
 void cg_mds_name_gateway(const char *name);
 
+// Tells the metadata server, with each later open, that this process serves NBD clients.
+void cg_mds_name_nbd_server(void);
+
 #endif

@@ -2,6 +2,7 @@
 //
 // What a client reports about itself: which program it is, and how much IO it has done.
 #include <pthread.h>
+#include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -17,6 +18,7 @@ static pthread_once_t once = PTHREAD_ONCE_INIT;
 static char host[256];
 static char program[32];
 static char gateway[64];
+static atomic_bool serves_nbd;
 
 // The main thread's name: that of the script where a script runs, not its interpreter's.
 static void read_names(void) {
@@ -38,6 +40,10 @@ void cg_mds_name_gateway(const char *name) {
     }
 }
 
+void cg_mds_name_nbd_server(void) {
+    serves_nbd = true;
+}
+
 void cg_mds_describe_process(curve_mds_ClientProcess *out) {
     pthread_once(&once, read_names);
     out->host = cg_mds_text_field(host);
@@ -46,6 +52,7 @@ void cg_mds_describe_process(curve_mds_ClientProcess *out) {
     if (gateway[0] != '\0') {
         out->gateway = cg_mds_text_field(gateway);
     }
+    out->has_servesNbd = out->servesNbd = serves_nbd;
     out->has_pid = true;
     out->pid = (uint32_t)getpid();
     const char *metrics = vol_metrics_address();

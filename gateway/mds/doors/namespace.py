@@ -86,7 +86,8 @@ def _delete_file(
 def _recover_file(
     txn: Transaction, call: Call, request: ns.RecoverFileRequest
 ) -> ns.RecoverFileResponse:
-    recycle.recover(txn, call.caller(request), request.fileName, request.fileId)
+    path, new_path = request.deletedAt or request.fileName, request.deletedAt and request.fileName
+    recycle.recover(txn, call.caller(request), path, request.fileId, new_path)
     return ns.RecoverFileResponse(statusCode=ns.kOK)
 
 

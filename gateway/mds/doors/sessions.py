@@ -46,6 +46,7 @@ def _process(told: ns.ClientProcess, peer: Peer) -> ns.ClientProcess | None:
         pid=told.pid,
         version=told.version[:NAME_MAX] or None,
         gateway=told.gateway[:NAME_MAX] or None,
+        servesNbd=told.servesNbd or None,
         metrics=reached_at(told.metrics[:NAME_MAX], str(peer)),
     )
 

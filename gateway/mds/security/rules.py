@@ -158,7 +158,7 @@ RULES: dict[str, dict[str, Rule | Maker]] = {
         "CreateFile": _change_file,
         "DeleteFile": _change_file,
         "ExtendFile": _change_file,
-        "RecoverFile": lambda r: _change(r.fileName, snapshots=False),
+        "RecoverFile": lambda r: _change(r.fileName, *filter(None, [r.deletedAt]), snapshots=False),
         "RenameFile": lambda r: _change(r.oldFileName, r.newFileName, snapshots=False),
         "CreateSnapShot": lambda r: _change(r.fileName, *r.others),
         "DeleteSnapShot": _change_file,

@@ -25,7 +25,6 @@ from gateway.mds.volumes import (
 from gateway.mds.volumes.rules import Caller
 from gateway.proto import nameserver2_pb2 as ns
 from gateway.proto import store_pb2 as st
-from gateway.rpc.curvebs import RECYCLE_BIN
 from gateway.volume_rules import Operation, State
 
 SIZES_STEP = 250
@@ -59,7 +58,7 @@ def create(txn: Transaction, caller: Caller, new: NewFile, now_us: int) -> ns.Fi
     place = tree.locate(txn, new.path, caller)
     if place.info is not None:
         raise RefusalError(ns.kFileExists, f"{place.path} already exists")
-    check_destination(place)
+    tree.check_destination(place)
     txn.require_space()
     info = ns.FileInfo(
         id=next_ids(txn, "file_id", first=tree.FIRST_FILE_ID)[0],
@@ -117,13 +116,6 @@ def _volume_fields(new: NewFile) -> ns.FileInfo:
         uuid=os.urandom(16),
         features=FEATURE_NATIVE,
     )
-
-
-def check_destination(place: tree.Place) -> None:
-    """Refuses names that are a snapshot's, and to put something into the recycle bin by hand."""
-    rules.check_new_name(place.name)
-    if place.parent.id == tree.RECYCLE_BIN_ID:
-        raise RefusalError(ns.kParaError, f"/{RECYCLE_BIN} can only contain deleted volumes")
 
 
 def describe(txn: Transaction, caller: Caller | None, path: str) -> ns.FileInfo:
@@ -214,7 +206,7 @@ def rename(txn: Transaction, caller: Caller, request: Rename, clock: leases.Cloc
     target = tree.locate(txn, request.new, caller)
     if target.names == source.names:
         raise RefusalError(ns.kFileExists, f"{source.path} already has that name")
-    check_destination(target)
+    tree.check_destination(target)
     is_own = unfinished.is_owned(source.info, request.old_id)
     states.check(txn, source, Operation.RENAME, request.ignore + (states.OWN if is_own else ()))
     if is_own:

@@ -115,6 +115,22 @@ def users(txn: Transaction, file_id: int, snapshot: int | None = None) -> set[Pl
     return {(int.from_bytes(key[16:24], "big"), int.from_bytes(key[24:], "big")) for key in keys}
 
 
+def needs(txn: Transaction, file_id: int) -> set[tuple[int, int]]:
+    """The number of each snapshot of the volume with the ID of each clone that needs it."""
+    keys = (key for key, _ in txn.scan(Space.CLONES, u64(file_id)))
+    return {(int.from_bytes(key[8:16], "big"), int.from_bytes(key[16:24], "big")) for key in keys}
+
+
+def _name_users(txn: Transaction, path: str, clone: ns.FileInfo, places: set[Place]) -> list[str]:
+    """The clone, or after its flattening those of its snapshots that are among ``places``."""
+    if clone.originalFullPathName:
+        return [f"{clone.originalFullPathName} (ID {clone.id} in the recycle bin)"]
+    if (clone.id, 0) in places:
+        return [path]
+    earlier = (one for one in tree.snapshots(txn, clone.id) if (clone.id, one.number) in places)
+    return [f"{path}{rules.SNAPSHOT_MARK}{one.name}" for one in earlier]
+
+
 def explain_clones(txn: Transaction, path: str, info: ns.FileInfo) -> str:
     """Names the clones that need the snapshot, or any snapshot of the volume. "" if none does."""
     is_snapshot = tree.is_snapshot(info)
@@ -122,16 +138,24 @@ def explain_clones(txn: Transaction, path: str, info: ns.FileInfo) -> str:
     if not places:
         return ""
     clones = tree.by_id(txn, {clone for clone, _ in places})
-    names = sorted(clone for clone, _ in clones.values())
-    needed = (
-        f"{path} {'is' if is_snapshot else 'has snapshots that are'} needed by "
-        f"{', '.join(names[:4])}, cloned from it"
-    )
+    names = sorted(name for one in clones.values() for name in _name_users(txn, *one, places))
+    needed = f"{path} is needed by {', '.join(names[:4])}, cloned from it"
+    if not is_snapshot:
+        numbers = {number for number, _ in needs(txn, info.id)}
+        used = [one.name for one in tree.snapshots(txn, info.id) if one.number in numbers]
+        needed = (
+            f"{path} has snapshots that are needed by {', '.join(names[:4])}, cloned from "
+            + ", ".join(f"{path}{rules.SNAPSHOT_MARK}{name}" for name in used[:4])
+        )
     if all(i in clones and _is_being_deleted(txn, clones[i][1], n) for i, n in places):
         done = sum(_deleted_below(txn, clone) for _, clone in clones.values())
         return (
             f"{needed}; the clone or its snapshot is {AWAITS_DELETION} (at {done >> 30} GiB), so "
             "try again later"
+        )
+    if all(clone.originalFullPathName for _, clone in clones.values()):
+        return (
+            f"{needed}; purge the deleted clone: copygate volume delete CLONE --permanent --id ID"
         )
     return (
         f"{needed}; delete the clone with copygate volume delete CLONE --permanent, or, unless it "

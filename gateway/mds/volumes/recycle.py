@@ -167,9 +167,27 @@ def _deletion_s(txn: Transaction, clock: leases.Clock) -> int:
     return second
 
 
-def recover(txn: Transaction, caller: Caller, path: str, file_id: int = 0) -> ns.FileInfo:
-    """Brings back a deleted volume to where it was. ``path`` is that place (then the one deleted
-    last is taken, or the one with ``file_id``) or its name in the recycle bin."""
+def _deleted_s(info: ns.FileInfo) -> int:
+    """The end of the recycled name is the second of the deletion."""
+    return int(info.fileName.rpartition("-")[2])
+
+
+def add_times(txn: Transaction, info: ns.FileInfo, keep_h: int, now_s: int) -> None:
+    """Adds to a deleted volume's record, for a reply, when it was deleted and when it expires."""
+    info.deletedS = _deleted_s(info)
+    if info.fileStatus != ns.kFileDeleting and _may_purge(txn, info):
+        with contextlib.suppress(DamagedRecordError):
+            left_h = keep_h - get_u64(txn, Space.COUNTERS, _age_key(info))
+            # The second term counts once the server has been down, which stops the hours.
+            info.expiresS = max(info.deletedS + keep_h * 3600, (now_s // 3600 + left_h - 1) * 3600)
+
+
+def recover(
+    txn: Transaction, caller: Caller, path: str, file_id: int = 0, new_path: str = ""
+) -> ns.FileInfo:
+    """Brings back a deleted volume to where it was, or to ``new_path``. ``path`` is the former
+    place (then the one deleted last is taken, or the one with ``file_id``) or its name in the
+    recycle bin."""
     names = rules.split_path(path)
     if names and names[0] == RECYCLE_BIN:
         info = tree.find(txn, path, caller, file_id).info
@@ -181,12 +199,17 @@ def recover(txn: Transaction, caller: Caller, path: str, file_id: int = 0) -> ns
         raise RefusalError(ns.kFileUnderDeleting, f"{path} is being purged and cannot be recovered")
     states.check_record(txn, info, Operation.UNDELETE)
     txn.delete(Space.COUNTERS, _age_key(info))
-    target = tree.locate(txn, info.originalFullPathName, caller)
+    original = info.originalFullPathName
+    target = tree.locate(txn, new_path or original, caller)
     if target.info is not None:
         raise RefusalError(
             ns.kFileExists,
-            f"{target.path} already exists; rename it, then recover the deleted volume",
+            f"{target.path} already exists; rename it, or give the deleted volume another name",
         )
+    if target.path != original:
+        tree.check_destination(target)
+        if refusal := states.refusal_of(txn, original, info, Operation.RENAME):
+            raise refusal
     info.ClearField("originalFullPathName")
     tree.move(txn, info, target.parent.id, target.name)
     add_u64(txn, Space.COUNTERS, tree.VOLUMES, 1)
@@ -202,8 +225,7 @@ def _find_deleted(txn: Transaction, caller: Caller, path: str, file_id: int) -> 
     if not candidates:
         wanted = f" with ID {file_id}" if file_id else ""
         raise RefusalError(ns.kFileNotExists, f"no volume{wanted} was deleted at {path}")
-    # The end of the recycled name is the second of the deletion (_deletion_s).
-    newest = max(candidates, key=lambda i: (int(i.fileName.rpartition("-")[2]), i.id))
+    newest = max(candidates, key=lambda info: (_deleted_s(info), info.id))
     tree.check_owner(newest, path, caller)
     return newest
 

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from gateway.mds.store import Space, Store, Transaction, get_record, get_u64, parse
 from gateway.mds.store.refusal import RefusalError
-from gateway.mds.volumes import tree
+from gateway.mds.volumes import recycle, tree
 from gateway.mds.volumes.files import PAGE_MAX
 from gateway.mds.volumes.rules import Caller
 from gateway.proto import nameserver2_pb2 as ns
@@ -44,8 +44,8 @@ Selector = Callable[[Transaction, list[Entry]], list[Entry]]
 class VolumeIndex:
     """Only the thread that runs transactions uses it."""
 
-    def __init__(self, store: Store) -> None:
-        self._store = store
+    def __init__(self, store: Store, keep_deleted_h: int) -> None:
+        self._store, self._keep_deleted_h = store, keep_deleted_h
         self._entries: dict[bytes, Entry] = {}
         self.is_loaded = False
         """Any thread may clear this, to have the next search read the store again."""
@@ -60,6 +60,8 @@ class VolumeIndex:
         caller: Caller,
         scope: list[str],
         request: web.FindVolumesRequest,
+        *,
+        now_s: int,
         select: Selector | None = None,
     ) -> web.FindVolumesResponse:
         """A page of the caller's volumes that are at or below a path of `scope`."""
@@ -71,12 +73,16 @@ class VolumeIndex:
         prefixes = tuple(path.rstrip("/") + "/" for path in scope)
         order = request.sort, request.deleted, request.directories
         found = self._matching(order, caller, prefixes, request.search.lower(), request.moving)
+        if below := request.below.rstrip("/"):
+            found = [entry for entry in found if entry.path.startswith(f"{below}/")]
         if select is not None:
             found = select(txn, found)
         response = web.FindVolumesResponse(statusCode=ns.kOK, total=len(found), knows_level=True)
         for entry in found[request.offset : request.offset + request.limit]:
             info = get_record(txn, Space.FILES, entry.key, ns.FileInfo)
             if info is not None and info.id == entry.id:  # the index lacks uncommitted changes
+                if request.deleted:
+                    recycle.add_times(txn, info, self._keep_deleted_h, now_s)
                 info.fileName = entry.path
                 info.allocatedBytes = sum(tree.allocated(txn, info.id).values())
                 response.volumes.append(info)

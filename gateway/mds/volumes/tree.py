@@ -266,6 +266,13 @@ def locate(txn: Transaction, path: str, caller: Caller | None) -> Place:
     return Place(names, parent, info)
 
 
+def check_destination(place: Place) -> None:
+    """Refuses names that are a snapshot's, and to put something into the recycle bin by hand."""
+    rules.check_new_name(place.name)
+    if place.parent.id == RECYCLE_BIN_ID:
+        raise RefusalError(ns.kParaError, f"/{RECYCLE_BIN} can only contain deleted volumes")
+
+
 def snapshots(txn: Transaction, file_id: int) -> Iterator[st.SnapshotRecord]:
     """A volume's, oldest first; also those that are being deleted."""
     for _, value in txn.scan(Space.SNAPSHOTS, u64(file_id)):

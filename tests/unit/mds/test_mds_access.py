@@ -268,6 +268,8 @@ async def test_deleted_volume_stays_in_the_scope_that_it_was_in(gated, client):
     assert "no access" in await client.refusal("RecoverFile", fileName=other)
     absent = await client.call("GetFileInfo", fileName="/RecycleBin/vol-99-1")
     assert absent.statusCode == ns.kFileNotExists
+    for new, old in (("/in/new", "/inner/vol"), ("/inner/new", "/in/vol")):
+        assert "no access" in await client.refusal("RecoverFile", fileName=new, deletedAt=old)
     assert (await client.call("RecoverFile", fileName=own)).statusCode == ns.kOK
 
 

@@ -79,10 +79,10 @@ async def test_what_a_clone_needs_cannot_be_deleted(mds, family):
     await mds.client.clone("/disk@monday", "/copy")
     with pytest.raises(BusyError, match=r"needed by /copy.*copygate flatten"):
         await mds.client.delete_snapshot("/disk@monday")
-    with pytest.raises(BusyError, match="needed by /copy"):
+    with pytest.raises(BusyError, match="needed by /copy, cloned from /disk@monday"):
         await mds.client.delete("/disk", with_snapshots=True)
     await mds.client.delete("/copy")
-    with pytest.raises(BusyError, match="needed by /RecycleBin/copy-"):
+    with pytest.raises(BusyError, match=r"needed by /copy \(ID \d+ in the recycle bin"):
         await mds.client.delete_snapshot("/disk@monday")
     await purge(mds.client, (await mds.client.list_deleted())[0].name)
 

@@ -15,7 +15,7 @@ from gateway.errors import (
     NotFoundError,
 )
 from gateway.mds.store import Space
-from gateway.mds.volumes import epochs, recycle
+from gateway.mds.volumes import epochs, recycle, tree
 from gateway.mds.volumes.layout import number_of
 from gateway.mds.volumes.segments import segment_key
 from gateway.proto import cluster_pb2 as cl
@@ -47,6 +47,42 @@ async def test_deleted_volume_waits_in_the_bin_with_its_data_and_comes_back(mds)
     back = await mds.client.info("disk")
     assert (back.id, back.allocated, back.original_path, back.uuid) == (made.id, GIB, "", made.uuid)
     assert await mds.client.list_deleted() == []
+
+
+async def test_deleted_volume_comes_back_under_a_new_name_that_is_free_and_valid(mds):
+    made = await mds.client.create_volume("disk", GIB)
+    await mds.client.delete("disk")
+    other = await mds.client.create_volume("disk", GIB)
+    for name, error in (
+        ("disk", ExistsError),
+        ("a@b", InvalidArgumentError),
+        ("RecycleBin/a", InvalidArgumentError),
+        ("none/a", NotFoundError),
+    ):
+        with pytest.raises(error):
+            await mds.client.recover("disk", volume_id=made.id, new_path=name)
+    await mds.client.recover("disk", volume_id=made.id, new_path="back")
+    assert {one.name: one.id for one in await mds.client.list() if not one.is_folder} == {
+        "back": made.id,
+        "disk": other.id,
+    }
+
+
+async def test_expiry_is_postponed_by_the_time_that_the_server_was_down(mds):
+    await mds.client.create_volume("disk", GIB)
+    await mds.client.delete("disk")
+
+    def hours_kept(txn, counted_h, down_h):
+        [info] = tree.children(txn, tree.RECYCLE_BIN_ID)
+        deleted_s = int(info.fileName.rpartition("-")[2])
+        recycle.add_times(txn, info, 24, deleted_s + (counted_h + down_h) * 3600)
+        recycle.expire(txn, 24)
+        return (info.expiresS - info.deletedS) / 3600
+
+    run = mds.server.store.run
+    assert await run(partial(hours_kept, counted_h=0, down_h=0)) == 24
+    assert await run(partial(hours_kept, counted_h=1, down_h=0)) == 24
+    assert 122 <= await run(partial(hours_kept, counted_h=2, down_h=100)) <= 124
 
 
 async def test_deletion_ends_the_epoch_of_a_client_whose_lease_ran_out(mds, beat, lead):

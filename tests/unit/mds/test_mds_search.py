@@ -14,10 +14,10 @@ from gateway.proto import web_pb2 as web
 async def test_index_forgets_changes_that_were_rolled_back(mds, monkeypatch):
     find = VolumeIndex.find
 
-    def find_in_a_failing_commit(index, txn, *arguments):
+    def find_in_a_failing_commit(index, txn, *arguments, **options):
         for key in dict(txn.scan(Space.FILES)):
             txn.delete(Space.FILES, key)
-        find(index, txn, *arguments)
+        find(index, txn, *arguments, **options)
         raise sqlite3.OperationalError("database is locked")
 
     await mds.client.create_volume("/kept", 1 << 30)
