@@ -10,19 +10,20 @@ from fastapi import APIRouter
 
 from gateway.api.volumes import VolumeInfo
 from gateway.backup.operations.results import BackupInfo, CreatedBackup
-from gateway.errors import AccessError, InvalidArgumentError, NotFoundError
+from gateway.errors import AccessError, CopygateError, InvalidArgumentError, NotFoundError
 from gateway.health.condition import Condition, is_late
 from gateway.library.connection import Connection
 from gateway.transfer.restore import begun_backup, check_restore
 from gateway.volume_rules import is_file_system_data
 from gateway.volumes import restore_state
 from gateway.volumes.names import volume_path
-from gateway.web.backup_target import BackupTarget, backup_jobs
+from gateway.web.backup_target import BackupTarget, backup_error, backup_jobs
 from gateway.web.jobs import Job
-from gateway.web.routes import PAGE_MAX, Body, Page, SeenId, Selected, route
+from gateway.web.routes import PAGE_MAX, Body, Page, SeenId, Selected, Selection, route
 from gateway.web.site import User
 
 router = APIRouter(tags=["Backups"])
+ID_SEARCH_MIN = 5
 
 
 class NewBackup(Body):
@@ -52,9 +53,14 @@ class LastBackup:
     created: datetime | None = None
     backup: BackupInfo | None = None
     error: str | None = None
-    """Why the volume's scheduled backup has failed."""
+    """Why the volume's last backup attempt has failed."""
     condition: Condition | None = None
     volume_id: int = field(kw_only=True)
+
+    @property
+    def verdict(self) -> str:
+        """The state on the page."""
+        return "failed" if self.error else self.state if self.backup else "no backup"
 
 
 def _target(user: User) -> BackupTarget:
@@ -80,8 +86,7 @@ def list_last_backups(user: User, selection: Selected) -> Page[LastBackup]:
         latest, now = _target(user).latest.get(), datetime.now(UTC)
 
     def describe(volume: VolumeInfo) -> LastBackup:
-        jobs = backup_jobs(volume)
-        error = next((job.error for job in jobs if job.error), None)
+        jobs, error = backup_jobs(volume), backup_error(volume)
         if (backup := latest.get(volume.uuid or "")) is None:
             return LastBackup(
                 volume.path, "none", error=error, condition=volume.condition, volume_id=volume.id
@@ -109,14 +114,30 @@ def list_last_backups(user: User, selection: Selected) -> Page[LastBackup]:
         )
         if offset + PAGE_MAX >= total:
             break
-    return selection.page(rows)
+    return selection.page(
+        rows, shown=lambda row: (row.volume, row.verdict, _searched_id(row.backup, selection))
+    )
+
+
+def _searched_id(backup: BackupInfo | None, selection: Selection) -> str | None:
+    """A short name, such as "db", also occurs among the random digits of IDs."""
+    return backup.id if backup and len(selection.search.strip()) >= ID_SEARCH_MIN else None
 
 
 @route(router, "GET /backup-history")
-def list_backup_history(user: User, selection: Selected) -> Page[BackupInfo]:
-    """As `copygate backup list`, newest first. It includes deleted volumes and other clusters."""
+def list_backup_history(user: User, selection: Selected, volume_uuid: str = "") -> Page[BackupInfo]:
+    """As `copygate backup list`, newest first. It includes deleted volumes and other clusters.
+    `volume_uuid` selects the backups of one volume, also under its former names."""
     with user.site.slow_request():
-        return selection.page(reversed(_lent_target(user).all.get()))
+        found = _lent_target(user).all.get()
+    own = user.session.status().cluster_uuid if selection.search else ""
+
+    def shown(one: BackupInfo) -> tuple[str | None, ...]:
+        foreign_host = one.host if one.cluster not in ("", own) else None
+        return one.volume, foreign_host, _searched_id(one, selection)
+
+    chosen = (one for one in reversed(found) if volume_uuid in ("", one.volume_uuid))
+    return selection.page(chosen, shown=shown)
 
 
 @route(router, "POST /backups", 202)
@@ -125,12 +146,16 @@ def create_backup(user: User, body: NewBackup, if_id: SeenId = None) -> Job:
     target, path = _lent_target(user), user.cluster.volumes.get(body.volume).path
     user.check_id(path, if_id)
     if not body.initialize:
-        try:
-            with user.site.slow_request():
+        with user.site.slow_request():
+            try:
                 target.open(user.cluster).list()
-        except NotFoundError as error:  # the directory may be an empty mount point
-            error.hint = "check that it is mounted, or confirm that this is its first backup"
-            raise
+            except CopygateError as error:
+                target.record_failure(user.session, path, error)
+                if isinstance(error, NotFoundError):  # the directory may be an empty mount point
+                    error.hint = (
+                        "check that it is mounted, or confirm that this is its first backup"
+                    )
+                raise
 
     def back_up(cluster: Connection, **monitor: Any) -> CreatedBackup:
         job = target.job

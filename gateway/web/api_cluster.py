@@ -102,13 +102,19 @@ def list_filesystems(user: User, selection: Selected) -> Page[FileSystemInfo]:
     # The file metadata service knows only the web server, so the scope is applied here.
     with user.site.slow_request():
         found = FileSystems(user.site.session).list()
-    return selection.page(one for one in found if user.login.may_see(f"{DIRECTORY}/{one.name}"))
+    return selection.page(
+        (one for one in found if user.login.may_see(f"{DIRECTORY}/{one.name}")),
+        shown=lambda one: (one.name, one.data, one.state, one.service != "default" and one.service),
+    )
 
 
 @route(router, "GET /users")
 def list_users(user: User, selection: Selected) -> Page[UserInfo]:
     """As `copygate user list`."""
-    return selection.page(user.cluster.users.list())
+    return selection.page(
+        user.cluster.users.list(),
+        shown=lambda one: (one.name, one.state, *one.roles, *(entry.path for entry in one.scope)),
+    )
 
 
 @route(router, "GET /jobs")

@@ -58,11 +58,16 @@ def find(user: User, name: str) -> ExportConnections | None:
 
 @route(router, "GET /exports")
 def list_exports(user: User, selection: Selected) -> Page[export_state.Export]:
-    """The targets. They can be searched and sorted by iqn and volume."""
+    """The targets. They can be sorted by iqn and volume, and searched by portal too."""
     reply = user.session.call(ex.ListExportsRequest())
     page = selection.page(
         reply.exports,
         lambda one: {"iqn": one.record.iqn, "volume": " ".join(u.volume for u in one.record.luns)},
+        lambda one: (
+            one.record.iqn,
+            *(lun.volume for lun in one.record.luns),
+            *(portal for gateway in one.record.gateways for portal in gateway.portals),
+        ),
     )
     items = export_state.describe(user.session, page.items, None, reply.gateways)
     return Page(items, page.total, page.offset, page.limit)

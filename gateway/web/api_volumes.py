@@ -12,8 +12,10 @@ from gateway.api.snapshots import KeepRule, Schedule, SnapshotInfo, snapshot_inf
 from gateway.api.volumes import DirectoryInfo, VolumeDetails, VolumeInfo
 from gateway.errors import NotFoundError
 from gateway.transfer.rollback import check_rollback
+from gateway.volumes import snapshots
 from gateway.volumes.names import MARK, volume_path
 from gateway.volumes.retention import parse_keep
+from gateway.volumes.writing import refuse_in_use
 from gateway.web.jobs import Job
 from gateway.web.routes import Body, Page, SeenId, Selected, route
 from gateway.web.site import User
@@ -113,11 +115,15 @@ def _search(user: User, selection: Selected, **which: Any) -> Page[VolumeInfo]:
 
 @route(router, "GET /volumes")
 def list_volumes(
-    user: User, selection: Selected, moving: bool = False, level: Level | None = None
+    user: User,
+    selection: Selected,
+    moving: bool = False,
+    level: Level | None = None,
+    directory: str = "",
 ) -> Page[VolumeInfo]:
-    """The volumes of all directories, or those whose condition has a `level`. They can be sorted
-    by path, size, created and pool."""
-    return _search(user, selection, moving=moving, level=level)
+    """All volumes, or those below a `directory`, or whose condition has a `level`. They can be
+    sorted by path, size, created and pool."""
+    return _search(user, selection, moving=moving, level=level, directory=directory)
 
 
 @route(router, "POST /volumes", 201)
@@ -173,9 +179,11 @@ def list_deleted(user: User, selection: Selected) -> Page[VolumeInfo]:
 
 
 @route(router, "POST /recycle-bin/{name:path}")
-def recover_volume(user: User, name: str, volume_id: Annotated[int, _ID]) -> VolumeInfo:
+def recover_volume(
+    user: User, name: str, volume_id: Annotated[int, _ID], new_name: str | None = None
+) -> VolumeInfo:
     """As `copygate volume recover`."""
-    return user.cluster.volumes.recover(name, volume_id=volume_id)
+    return user.cluster.volumes.recover(name, volume_id=volume_id, new_name=new_name)
 
 
 @route(router, "DELETE /recycle-bin/{name:path}")
@@ -205,8 +213,9 @@ def list_snapshots(user: User, selection: Selected, volume: str = "") -> Page[Sn
 
 
 @route(router, "POST /snapshots", 201)
-def create_snapshot(user: User, body: NewSnapshot) -> SnapshotInfo:
+def create_snapshot(user: User, body: NewSnapshot, if_id: SeenId = None) -> SnapshotInfo:
     """Without a name, the snapshot's number becomes its name."""
+    user.check_id(body.volume, if_id)
     return user.cluster.snapshots.create(body.volume + (MARK + body.name if body.name else ""))
 
 
@@ -249,8 +258,10 @@ def remove_schedule(user: User, name: str, if_id: SeenId = None) -> Schedule:
 
 
 @route(router, "POST /clones", 201)
-def create_clone(user: User, body: NewClone) -> CloneResult:
-    """As `copygate clone`. It copies no data."""
+def create_clone(user: User, body: NewClone, if_uuid: str | None = None) -> CloneResult:
+    """As `copygate clone`. It copies no data. With `if_uuid`, the snapshot must have that UUID."""
+    if if_uuid is not None:
+        snapshots.find(user.session, body.snapshot, if_uuid=if_uuid)
     return user.cluster.clones.create(**body.model_dump())
 
 
@@ -260,6 +271,7 @@ def roll_back(user: User, body: Rollback) -> Job:
     found = snapshot_info(
         check_rollback(user.session, body.snapshot, take_over=body.take_over, if_uuid=body.if_uuid)
     )
+    refuse_in_use(user.session, found.volume, take_over=body.take_over)
     options = body.model_dump(exclude={"snapshot"}) | {"if_uuid": found.uuid}
     return user.site.jobs.start(
         user.session,
@@ -270,8 +282,9 @@ def roll_back(user: User, body: Rollback) -> Job:
 
 
 @route(router, "POST /flatten", 202)
-def flatten(user: User, body: Flatten) -> Job:
+def flatten(user: User, body: Flatten, if_id: SeenId = None) -> Job:
     """Starts `copygate flatten`. `rate` limits the bytes per second."""
+    user.check_id(body.name, if_id)
     return user.site.jobs.start(
         user.session,
         "flatten",

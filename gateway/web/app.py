@@ -108,7 +108,9 @@ async def _answer_error(request: Request, raised: Exception) -> Response:
     if request.method == "GET" and not request.scope["path"].startswith("/api/"):
         response = render(request, "login" if status == 401 else "error", error=error, code=status)
     else:
-        body = json.dumps(to_json(Failure(Error.of(error))))
+        found, fields = Error.of(error), request.headers.get("copygate-form")
+        found = found if fields is None else found.for_form(fields.split())
+        body = json.dumps(to_json(Failure(found)))
         response = Response(body, media_type="application/json")
     response.status_code = status
     response.headers.update(getattr(raised, "headers", None) or _HEADERS.get(status, {}))

@@ -48,12 +48,12 @@ def _problems(user: User, rows: list[api_backups.LastBackup]) -> list[VolumeProb
 
 
 @router.get("/backups/history")
-def history(request: Request, user: User, selection: Selected) -> Response:
+def history(request: Request, user: User, selection: Selected, volume_uuid: str = "") -> Response:
     jobs = _jobs(user)
     try:
-        page = api_backups.list_backup_history(user, selection)
+        page = api_backups.list_backup_history(user, selection, volume_uuid)
     except NotFoundError as error:
-        return render(request, "backups", page=None, missing=error)
+        return render(request, "backups", page=None, missing=error, problems=_problems(user, []))
     return render(
         request,
         "backup-history",

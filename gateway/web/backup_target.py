@@ -1,16 +1,20 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The backup target of the server's configuration. A request can name no other."""
 
+import logging
 import os
 from datetime import datetime
 
 from gateway.api.backup_schedule import BackupJob
 from gateway.api.backups import Backups
 from gateway.api.volumes import VolumeInfo
+from gateway.base.session import Session
 from gateway.health.condition import BACKUP, ScheduledJob
 from gateway.library.connection import Connection
-from gateway.volumes.jobs import backup_target
+from gateway.volumes.jobs import JobLog, backup_target
 from gateway.web.cached import Cached
+
+log = logging.getLogger("gateway.web")
 
 
 class BackupTarget:
@@ -27,6 +31,12 @@ class BackupTarget:
             job.target, key_file=job.key_file,
             endpoint=job.endpoint, region=job.region, no_encryption=job.no_encryption,
         )  # fmt: skip
+
+    def record_failure(self, session: Session, path: str, error: Exception) -> None:
+        """For a backup that fails before the library, which records its own failures, has begun."""
+        JobLog(session, BACKUP, backup_target(self.job.target), None, log.warning).fail(
+            [path], error
+        )
 
     def expire(self) -> None:
         self.latest.expire()
@@ -47,6 +57,11 @@ class BackupTarget:
 
 def backup_jobs(volume: VolumeInfo) -> list[ScheduledJob]:
     return [job for job in volume.condition.jobs if job.kind == BACKUP] if volume.condition else []
+
+
+def backup_error(volume: VolumeInfo) -> str | None:
+    """Why the last attempt to back the volume up has failed."""
+    return next((job.error for job in backup_jobs(volume) if job.error), None)
 
 
 def last_backups(target: BackupTarget | None, volumes: list[VolumeInfo]) -> dict[str, datetime]:

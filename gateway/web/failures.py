@@ -1,10 +1,12 @@
 # SPDX-License-Identifier: BSD-3-Clause
 """The library's errors as HTTP statuses and JSON."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from gateway import errors
+from gateway.base.results import NOT_IN_JSON
+from gateway.web.wording import for_page
 
 _STATUS: dict[type, int] = {
     errors.ConfigError: 400,
@@ -39,6 +41,8 @@ class Error:
     context: dict[str, Any]
     hint: str
     exit_code: int
+    text: str = field(metadata=NOT_IN_JSON)
+    """The message with its context."""
 
     @classmethod
     def of(cls, error: errors.CopygateError) -> Error:
@@ -47,7 +51,11 @@ class Error:
             for key, value in error.context.items()
         }
         hint = "\n".join(filter(None, [error.hint, *getattr(error, "__notes__", ())]))
-        return cls(error.message, context, hint, error.exit_code)
+        return cls(error.message, context, hint, error.exit_code, str(error))
+
+    def for_form(self, fields: list[str]) -> Error:
+        """As a form of the page with these fields shows it."""
+        return replace(self, message=for_page(self.text, fields), hint=for_page(self.hint, fields))
 
 
 @dataclass(frozen=True)

@@ -6,9 +6,10 @@ from fastapi.responses import JSONResponse
 
 from gateway.api.logins import Login, Logins
 from gateway.web.attempts import checking_password
+from gateway.web.failures import HttpError
 from gateway.web.render import render
 from gateway.web.routes import Body
-from gateway.web.site import User, site_of
+from gateway.web.site import Bearer, authenticate, site_of
 
 router = APIRouter()
 
@@ -45,8 +46,13 @@ def log_in_with_password(request: Request, body: Credentials) -> Response:
 
 
 @router.post("/logout")
-def log_out(request: Request, user: User) -> Response:
-    Logins(user.session).revoke(user.login.id)
+def log_out(request: Request, bearer: Bearer) -> Response:
+    try:
+        user = authenticate(request, bearer)
+        Logins(user.session).revoke(user.login.id)
+    except HttpError as error:
+        if error.status != 401:  # the login has already ended
+            raise
     return _set_cookie(request, None)
 
 

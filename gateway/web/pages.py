@@ -14,14 +14,16 @@ from gateway.health import advice, faults, planned
 from gateway.health import filesystems as fs_health
 from gateway.health.filesystems import FileSystemHealth, Finding
 from gateway.health.health import describe_pools
+from gateway.health.status import Chunkserver
 from gateway.transfer.restore import begun_backup
 from gateway.volumes import namespace, searching
 from gateway.volumes.names import MARK
 from gateway.web import api_cluster, api_exports, api_volumes, charts
-from gateway.web.backup_target import last_backups
+from gateway.web.backup_target import backup_error, last_backups
 from gateway.web.render import render
 from gateway.web.routes import Selected, Selection
 from gateway.web.site import User
+from gateway.web.wording import for_page
 
 router = APIRouter()
 _FEW = Selection(limit=10)
@@ -59,9 +61,13 @@ def overview(request: Request, user: User) -> Response:
 
 @router.get("/volumes")
 def volumes(
-    request: Request, user: User, selection: Selected, level: api_volumes.Level | None = None
+    request: Request,
+    user: User,
+    selection: Selected,
+    level: api_volumes.Level | None = None,
+    directory: str = "",
 ) -> Response:
-    page = api_volumes.list_volumes(user, selection, level=level)
+    page = api_volumes.list_volumes(user, selection, level=level, directory=directory)
     return render(
         request,
         "volumes",
@@ -103,6 +109,8 @@ def volume(request: Request, user: User, name: str, selection: Selected) -> Resp
         and begun_backup(namespace.get(user.session, found.path)),
         schedule=cluster.snapshots.get_schedule(found.path),
         backed_up=last_backups(user.site.backups, [found]).get(found.path),
+        backup_error=backup_error(found),
+        clones=searching.clones(user.session, found.path),
         clients=namespace.clients(user.session, found.path),
         limits=cluster.limits.get(found.path),
         page=selection.page(reversed(snapshots)),
@@ -136,6 +144,12 @@ def usage(request: Request, user: User, name: str) -> Response:
     return render(request, "usage", volume=found, used=used, may_read=may_read)
 
 
+@router.get("/jobs/{job_id}")
+def job(request: Request, user: User, job_id: str) -> Response:
+    """The notice that follows a job on every page."""
+    return render(request, "job", job=replace(api_cluster.get_job(user, job_id)))
+
+
 @router.get("/recycle-bin")
 def recycle_bin(request: Request, user: User, selection: Selected) -> Response:
     return render(request, "recycle-bin", page=api_volumes.list_deleted(user, selection))
@@ -148,8 +162,13 @@ def machines(request: Request, user: User) -> Response:
 
 @router.get("/disks")
 def disks(request: Request, user: User, selection: Selected) -> Response:
+    def shown(disk: Chunkserver) -> tuple[str | None, ...]:
+        place = disk.server, disk.data, disk.pool, disk.zone
+        return str(disk.id), for_page(disk.condition), *place, *(d.serial for d in disk.devices)
+
     status = user.cluster.status()
-    return render(request, "disks", pools=status.pools, page=selection.page(status.chunkservers))
+    page = selection.page(status.chunkservers, shown=shown)
+    return render(request, "disks", pools=status.pools, page=page)
 
 
 @router.get("/filesystems")

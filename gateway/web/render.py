@@ -15,6 +15,7 @@ from gateway.health.activity import format_latency
 from gateway.units import format_period, format_size
 from gateway.volumes.retention import format_interval, format_rule
 from gateway.web.site import site_of
+from gateway.web.wording import for_page
 
 _DETAILS = re.compile(r"^iqn\.[^:]*:| \(pid \d+\)|, \S+$")
 """What a list omits of an initiator's name, or of the description of a client."""
@@ -40,6 +41,11 @@ def render(request: Request, template: str, *, sort: str = "", **values: object)
             **values,
         )
     )
+
+
+def _sentence(message: object) -> str:
+    text = for_page(str(message))
+    return text[:1].upper() + text[1:]
 
 
 def _relative(moment: datetime) -> str:
@@ -71,6 +77,7 @@ def _environment() -> jinja2.Environment:
         quote=shlex.quote,
         number="{:,}".format,
         name=lambda path: path.removeprefix("/"),
-        sentence=lambda text: str(text)[:1].upper() + str(text)[1:],
+        reworded=for_page,
+        sentence=_sentence,
     )
     return environment

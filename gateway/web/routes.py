@@ -68,20 +68,36 @@ class Selection:
     offset: Annotated[int, Query(ge=0, lt=1 << 31)] = 0
     limit: Annotated[int, Query(ge=1, le=PAGE_MAX)] = 50
 
-    def page[T](self, items: Iterable[T], describe: Callable[[T], Any] = to_json) -> Page[T]:
-        """Searches the texts of the items' JSON, and sorts by one of its keys with null first."""
+    def page[T](
+        self,
+        items: Iterable[T],
+        describe: Callable[[T], Any] = to_json,
+        shown: Callable[[T], Iterable[object]] | None = None,
+    ) -> Page[T]:
+        """Sorts by a key of the items' JSON. Searches what a row has `shown`, or else its texts."""
         rows = [(describe(item), item) for item in items]
         if key := self.sort.removeprefix("-"):
             if not all(isinstance(row.get(key, ()), str | int | float | None) for row, _ in rows):
                 raise InvalidArgumentError(f"this list cannot be sorted by '{key}'")
-            rows.sort(key=lambda row: (row[0][key] is not None, row[0][key]))
+            rows.sort(key=lambda row: _order(row[0][key]))
         text = self.search.strip().lower()
         found = [
             item
             for row, item in (reversed(rows) if self.sort.startswith("-") else rows)
-            if any(isinstance(value, str) and text in value.lower() for value in row.values())
+            if any(
+                isinstance(value, str) and text in value.lower()
+                for value in (shown(item) if shown else row.values())
+            )
         ]
         return Page(found[self.offset :][: self.limit], len(found), self.offset, self.limit)
+
+
+def _order(value: str | float | None) -> list[str | float]:
+    """Null comes first, and the numbers in a text count by their value."""
+    if not isinstance(value, str):
+        return [] if value is None else [value]
+    parts = re.split(r"([0-9]{1,30})", value)
+    return [int(part) if at % 2 else part for at, part in enumerate(parts)]
 
 
 Selected = Annotated[Selection, Depends()]

@@ -114,11 +114,11 @@ def site_of(request: Request) -> Site:
 
 
 _BEARER = HTTPBearer(auto_error=False, description="From `copygate web token create`.")
+Bearer = Annotated[HTTPAuthorizationCredentials | None, Depends(_BEARER)]
 
 
-def _authenticate(
-    request: Request, bearer: Annotated[HTTPAuthorizationCredentials | None, Depends(_BEARER)]
-) -> Caller:
+def authenticate(request: Request, bearer: Bearer) -> Caller:
+    """Raises HttpError with the status 401 if the request has no valid login."""
     site = site_of(request)
     secret, cookies = bearer.credentials if bearer else None, request.cookies
     if cookies and not bearer:
@@ -133,4 +133,4 @@ def _authenticate(
     return caller
 
 
-User = Annotated[Caller, Depends(_authenticate)]
+User = Annotated[Caller, Depends(authenticate)]

@@ -2,11 +2,25 @@
 """Runs the commands that `copygate status` advises. tests/unit/test_advice_coverage.py requires a
 test for each, which also sees the condition end."""
 
+import ast
 import json
 import re
 import shlex
 
 from support.waiting import wait_until
+
+
+def texts(node):
+    """The strings below a node, without docstrings. {} stands for each value in an f-string."""
+    if isinstance(node, ast.JoinedStr):
+        yield "".join(
+            part.value if isinstance(part, ast.Constant) else "{}" for part in node.values
+        )
+    elif isinstance(node, ast.Constant):
+        yield str(node.value)
+    elif not (isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant)):
+        for child in ast.iter_child_nodes(node):
+            yield from texts(child)
 
 
 def commands_in(text):

@@ -13,14 +13,21 @@ from support.tools import CLEAN_ENV, COPYGATE, copygate
 class Up:
     """`copygate up` with the volume "disk", in a process of its own."""
 
-    def __init__(self, folder: Path, *options: str, volumes: Sequence[str] = ("disk:1G",)) -> None:
+    def __init__(
+        self,
+        folder: Path,
+        *options: str,
+        volumes: Sequence[str] = ("disk:1G",),
+        config: Path | None = None,
+    ) -> None:
         folder.mkdir(exist_ok=True)
         self.folder = folder
         self.answer = folder / "up.log"
         self.daemon = Daemon(
             "up",
             [
-                *(COPYGATE, "--json", "up", "--data", str(folder / "data"), "--wal-size", "64M"),
+                *(COPYGATE, *(("--config", str(config)) if config else ())),
+                *("--json", "up", "--data", str(folder / "data"), "--wal-size", "64M"),
                 *(word for volume in volumes for word in ("--volume", volume)),
                 *options,
             ],

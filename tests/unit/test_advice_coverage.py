@@ -12,7 +12,7 @@ from collections import Counter
 
 import click
 import pytest
-from support.advice import commands_in
+from support.advice import commands_in, texts
 from support.tools import ROOT
 
 from gateway.cli.main import cli
@@ -149,19 +149,6 @@ SHOWING = re.compile(
 SEES_END = re.compile(
     r'await_health\(|await_end\(|\.healthy$|"healthy"|"--check"(?!, status)', re.M
 )
-
-
-def texts(node):
-    """The strings below a node, without docstrings. {} stands for each value in an f-string."""
-    if isinstance(node, ast.JoinedStr):
-        yield "".join(
-            part.value if isinstance(part, ast.Constant) else "{}" for part in node.values
-        )
-    elif isinstance(node, ast.Constant):
-        yield str(node.value)
-    elif not (isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant)):
-        for child in ast.iter_child_nodes(node):
-            yield from texts(child)
 
 
 @functools.cache

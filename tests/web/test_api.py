@@ -206,8 +206,7 @@ def test_rollback_does_not_fence_a_writer(api, cluster):
     cluster.volumes.create("busy", "4M")
     cluster.snapshots.create("busy@s")
     with cluster.volumes.open("busy", "r+b") as file:
-        job = _ended(api, api("POST /rollback", 202, snapshot="busy@s"))
-        assert (job["state"], job["error"]["exit_code"]) == ("failed", 5)
+        assert "--take-over" in api("POST /rollback", 409, snapshot="busy@s")["error"]["hint"]
         file.write(b"still mine")
 
 

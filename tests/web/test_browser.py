@@ -135,7 +135,8 @@ def test_forms_and_their_commands_have_the_same_effect(page, up, way):
         act("/recycle-bin", "purge", "copy")
         assert [(one.path, one.size) for one in cluster.volumes.list()] == [(f"/{name}", 9 << 20)]
         assert [limit.rate for limit in cluster.limits.get(name)] == [500, 20 << 20]
-        assert [one.name for one in cluster.snapshots.list() if not one.deleting] == ["2"]
+        [kept] = (one.name for one in cluster.snapshots.list() if not one.deleting)
+        assert kept.startswith("before-rollback-")
         assert all(one.purging for one in cluster.volumes.list_deleted())
 
 

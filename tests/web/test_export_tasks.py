@@ -89,7 +89,7 @@ def test_second_host_is_shown_and_the_disk_can_be_shared(page, cluster, start_ga
         with gate.log_in(secret, initiator=OTHER) as second:
             assert second.execute(scsi.test_unit_ready()).status == scsi.RESERVATION_CONFLICT
         expect(page.locator("#sessions")).to_contain_text(OTHER)
-        expect(page.locator("#sessions")).to_contain_text("iscsi export /sql --shared")
+        expect(page.locator("#sessions")).to_contain_text("“Change sharing” for /sql")
     for hosts in ("Several at once", "One at a time"):
         with dialog(page, "sharing"):
             pass

@@ -11,10 +11,14 @@
 // is the value of a field, or one from the button that has opened the dialog. A textarea is a list.
 //
 // An option's data-values set other fields, and data-if="NAME" or "!NAME" hides an element otherwise.
-import { base, localTime } from "./live.js";
+// A field with data-path names a new volume or directory. data-initial gives a field a button's value.
+import { base, localTime, renew } from "./live.js";
+import { forget, remember, showNotices } from "./notices.js";
 import { asSize, sizeProblem } from "./sizes.js";
 
 const PLACE = /\{(\w+)\}/g;
+const TIMEOUT_MS = 120000;
+const NO_DIRECTORY = /^The directory \/(\S+) does not exist/;
 const LOOPBACK = /^(127\.|\[::1\])/;
 
 function valueOf(field) {
@@ -82,47 +86,93 @@ function applyOption(select) {
   }
 }
 
-async function send(step, values) {
-  const [method, path] = step.dataset.request.split(" ");
+// Resolves to the result, or to { error }. With `unsure`, the change may have been made.
+async function send(form, request, body) {
+  const [method, path] = request.split(" ");
+  // The server words its errors for a form with these fields.
+  const fields = [...form.querySelectorAll("[name]:not([hidden], [type=hidden])")].map((one) => one.name);
+  const headers = { "Content-Type": "application/json", "Copygate-Form": fields.join(" ") };
+  const options = { method, headers, body: JSON.stringify(body), signal: AbortSignal.timeout(TIMEOUT_MS) };
+  const response = await fetch(base + path, options).catch(() => null);
+  const answer = await response?.json().catch(() => null);
+  const status = response?.status;
+  if (answer && response.ok) return { result: answer, status };
+  if (!answer?.error) return { error: "The web server did not respond.", unsure: true };
+  const { message, hint } = answer.error;
+  return { error: `${sentence(message)}.\n${sentence(hint)}`.trim(), status, unsure: status === 503 || status === 504 };
+}
+
+function sendStep(form, step, values) {
   const body = {};
   for (const [, name, isList, always] of (step.dataset.body ?? "").matchAll(/(\w+)(\[\])?(!)?/g)) {
     if (values[name] || always) body[name] = isList ? [values[name]] : values[name];
   }
-  const options = { method, headers: { "Content-Type": "application/json" }, body: JSON.stringify(body) };
-  const response = await fetch(base + fill(path, values, inUrl), options).catch(() => null);
-  const answer = await response?.json().catch(() => null);
-  if (answer && response.ok) return answer;
-  if (!answer?.error) throw new Error("The web server did not respond. Reload the page to see whether the change was made.");
-  const { message, context, hint } = answer.error;
-  throw new Error(`${sentence(message)}${context.by ? ` (by ${context.by})` : ""}.\n${sentence(hint)}`);
+  return send(form, fill(step.dataset.request, values, inUrl), body);
+}
+
+// What lets the user continue after a failure: creating a missing directory, or going on with a
+// volume that exists now.
+function wayOut(form, values, { error, status, unsure }, isPartial) {
+  const directory = form.querySelector("[data-path]:enabled") && status === 404 && error.match(NO_DIRECTORY)?.[1];
+  if (directory) {
+    const button = Object.assign(document.createElement("button"), { type: "button" });
+    button.textContent = `Create the directory ${directory} and continue`;
+    button.addEventListener("click", async () => {
+      const answer = await send(form, "POST /api/v1/directories", { name: directory });
+      if (answer.error && answer.status !== 409) showFailure(form, answer.error);
+      else submit(form);
+    });
+    return ["\n", button];
+  }
+  if (!form.dataset.next.startsWith("/connect/") || !(isPartial || unsure || status === 409)) return [];
+  const href = base + fill(form.dataset.next, values, inUrl);
+  return ["\n", Object.assign(document.createElement("a"), { href, textContent: `Continue with the volume ${values.name}` })];
+}
+
+function showFailure(form, ...content) {
+  const alert = form.querySelector("[role=alert]");
+  const dialog = form.closest("dialog");
+  if (dialog && !dialog.open) dialog.showModal(); // it was closed while the request was in flight
+  alert.replaceChildren(...content);
+  alert.scrollIntoView({ block: "nearest" });
 }
 
 // A step that has succeeded is disabled, so that another attempt continues after it.
 async function submit(form) {
   if (form.ariaBusy) return;
   const values = valuesOf(form);
-  const alert = form.querySelector("[role=alert]");
-  let done = fill(form.dataset.done ?? "", values, String);
+  const title = [form.querySelector("[type=submit]")?.textContent, values.volume || values.name].filter(Boolean).join(", ");
   const secret = form.querySelector("[name=chap_secret]:enabled")?.value;
+  const doubt = `The change may have been made.${secret ? ` If so, the CHAP secret is now ${secret}` : ""}`;
+  let done = fill(form.dataset.done ?? "", values, String);
+  let job;
+  // Stored before the request, because the user may leave the page instead of waiting.
+  const key = [location.pathname, title, done].join();
+  const isChange = form.querySelector("[data-request*='/api/']");
+  const pending = isChange && remember({ key, unsure: `${title}: no result was received. ${doubt}` });
   form.ariaBusy = "true";
-  alert.textContent = "";
-  try {
-    for (const step of stepsOf(form)) {
-      const { omitted, unconfirmed } = await send(step, values);
-      for (const { gateway, reason } of omitted ?? []) done += ` Gateway ${gateway} was omitted: ${reason}.`;
-      for (const { gateway } of unconfirmed ?? []) {
-        done += ` Gateway ${gateway} has not confirmed this, so hosts may keep their earlier access through it.`;
-      }
-      step.disabled = true;
+  form.querySelector("[role=alert]").replaceChildren();
+  for (const step of stepsOf(form)) {
+    const answer = await sendStep(form, step, values);
+    if (answer.error) {
+      if (!answer.unsure) await renew(form).then(() => forget((one) => one.id === pending));
+      const isPartial = form.querySelector("[data-request]").disabled;
+      const text = (isPartial ? `${done} The next step failed:\n` : "") + answer.error + (answer.unsure && isChange ? `\n${doubt}` : "");
+      form.ariaBusy = null;
+      update(form);
+      return showFailure(form, text, ...wayOut(form, values, answer, isPartial));
     }
-  } catch (error) {
-    const isPartial = form.querySelector("[data-request]").disabled;
-    alert.textContent = (isPartial ? `${done} The next step failed:\n` : "") + error.message;
-    form.ariaBusy = null;
-    update(form);
-    return alert.scrollIntoView({ block: "nearest" });
+    const { id, omitted, unconfirmed } = answer.result;
+    for (const { gateway, reason } of omitted ?? []) done += ` Gateway ${gateway} was omitted: ${reason}.`;
+    for (const { gateway } of unconfirmed ?? []) {
+      done += ` Gateway ${gateway} has not confirmed this, so hosts may keep their earlier access through it.`;
+    }
+    if (answer.status === 202) job = id;
+    step.disabled = true;
   }
-  sessionStorage.setItem("result", JSON.stringify({ done, secret }));
+  forget((one) => one.key === key || (job && one.job === job) || form.dataset.next === "/login");
+  remember(job ? { job, title } : { done, secret });
+  if (secret) scrollTo(0, 0); // a reload keeps the position, and the secret appears at the top
   if (form.dataset.next) location.assign(base + fill(form.dataset.next, values, inUrl));
   else location.reload();
 }
@@ -145,6 +195,7 @@ function openDialog({ open, values }) {
     form.dataset.values = values;
     for (const step of form.querySelectorAll("[data-request]")) step.disabled = false;
     form.querySelector("[role=alert]")?.replaceChildren();
+    for (const field of form.querySelectorAll("[data-initial]")) field.value = JSON.parse(values)[field.dataset.initial];
     prepare(form);
   }
   dialog.showModal();
@@ -162,18 +213,6 @@ async function copy(button, code) {
 function save(download, code) {
   const href = URL.createObjectURL(new Blob([code.textContent], { type: "application/octet-stream" }));
   Object.assign(document.createElement("a"), { href, download }).click();
-}
-
-function showResult() {
-  if (document.querySelector("[data-retry]")) return;
-  const { done, secret } = JSON.parse(sessionStorage.getItem("result") ?? "{}");
-  const box = document.getElementById("secret");
-  sessionStorage.removeItem("result");
-  document.getElementById("done").textContent = done;
-  if (secret && box) {
-    box.querySelector("pre").textContent = secret;
-    box.hidden = false;
-  }
 }
 
 function logInWithLink() {
@@ -207,8 +246,9 @@ document.addEventListener("submit", (event) => {
   event.preventDefault();
   submit(event.target);
 });
+document.addEventListener("close", () => document.querySelector("form[aria-busy]") || showNotices(), true);
 document.querySelectorAll("form[data-next]").forEach(prepare);
 addEventListener("pageshow", (event) => event.persisted && location.reload());
 addEventListener("hashchange", logInWithLink);
+showNotices();
 logInWithLink();
-showResult();

@@ -2,6 +2,7 @@
 //
 // Keeps a page current: fetches it again, and replaces the elements with data-live that have changed.
 // With data-live="search", only a search does that. An element with data-load is filled once.
+// In an open dialog, an element with data-renew is replaced only after a refusal.
 
 const INTERVAL_MS = 3000;
 const TIMEOUT_MS = 25000;
@@ -26,7 +27,7 @@ function complete(page) {
   return page;
 }
 
-async function load(url, signal) {
+export async function load(url, signal = AbortSignal.timeout(TIMEOUT_MS)) {
   const response = await fetch(url, { signal });
   return [response, complete(new DOMParser().parseFromString(await response.text(), "text/html"))];
 }
@@ -47,18 +48,32 @@ function replace(old, fresh) {
   if (old.id === "jobs" && !fresh.querySelector("progress")) loadParts();
 }
 
-async function refresh() {
+export async function renew(form) {
+  const parts = [...form.querySelectorAll("[data-renew]")];
+  const [, page] = parts.length ? await load(location.href).catch(() => []) : [];
+  for (const old of parts) old.replaceWith(page?.getElementById(old.id) ?? old);
+}
+
+// Not while the page shows something that it would lose.
+function reload() {
+  const kept = [...document.querySelectorAll("dialog, form [role=alert], #secret")];
+  if (kept.some((one) => one.checkVisibility())) stale.textContent = "This page is out of date. Reload it.";
+  else location.reload();
+}
+
+export async function refresh() {
   const number = ++newest;
-  const [response, page] = await load(location.href, AbortSignal.timeout(TIMEOUT_MS)).catch(() => []);
+  const [response, page] = await load(location.href).catch(() => []);
   // A reload during a change would lose its result.
   if (number !== newest || document.querySelector("form[aria-busy]")) return;
   const isWaiting = document.querySelector("[data-retry]");
-  if (response?.status === 401 || (isWaiting && response?.status < 500)) return location.reload();
+  if (response?.status === 401 || (isWaiting && response?.status < 500)) return reload();
   let problem = "";
   if (response?.ok) {
     updated = new Date();
     const parts = [...document.querySelectorAll("[data-live]")];
-    if (parts.some((old) => !page.getElementById(old.id))) return location.reload();
+    const ids = (all) => [...all].map((one) => one.id).join();
+    if (ids(parts) !== ids(page.querySelectorAll("[data-live]"))) return reload();
     for (const old of parts) replace(old, page.getElementById(old.id));
   } else if (!isWaiting) {
     const reason = page?.getElementById("reason")?.textContent ?? "The web server does not respond.";
@@ -78,7 +93,7 @@ function pollLater() {
 
 async function loadParts() {
   for (const part of document.querySelectorAll("[data-load]")) {
-    const [response, page] = await load(base + part.dataset.load).catch(() => []);
+    const [response, page] = await load(base + part.dataset.load, null).catch(() => []);
     part.replaceChildren(...(response?.ok ? page.body.childNodes : ["Unknown"]));
   }
 }
