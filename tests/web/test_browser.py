@@ -110,7 +110,9 @@ def test_forms_and_their_commands_have_the_same_effect(page, up, way):
         page.goto(up.ready["web"] + path)
         expect(page.get_by_text("Measuring")).to_have_count(0)
         page.locator(f"[data-open={name}]").last.click()
-        for field, text in zip(page.locator("dialog[open] input").all(), texts, strict=False):
+        for field, text in zip(
+            page.locator("dialog[open] input:visible").all(), texts, strict=False
+        ):
             field.fill(text)
         if way == "command":
             up.copygate(*shlex.split(page.locator("dialog[open] pre").inner_text())[1:])
