@@ -91,6 +91,7 @@ def test_each_named_control_exists():
             (),
             "purge it: destroy a-b (ID 7) in the recycle bin",
         ),
+        ("unstable: unreachable for 40 s", (), "offline for 40 s"),
         ("run: copygate volume resize a 9 --force", ("force",), None),
         ("the name '--force' is invalid, and /a--chap exists", ("force",), None),
     ],
