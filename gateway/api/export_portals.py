@@ -3,11 +3,14 @@
 
 import contextlib
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 
+from gateway.api import export_floating, gateway_portals
 from gateway.api.export_confirmation import PATIENCE_S
 from gateway.base.session import Session
-from gateway.errors import UnsupportedError
+from gateway.errors import InvalidArgumentError, UnsupportedError
+from gateway.iscsi import rules
+from gateway.iscsi.all_gateways import parse_network
 from gateway.iscsi.listeners import refusal
 from gateway.proto.export_pb2 import CheckPortalsRequest, PortalCheck
 from gateway.proto.iscsi_pb2 import ExportRecord
@@ -29,6 +32,30 @@ def check_change(session: Session, old: ExportRecord, new: ExportRecord) -> None
     for portal, problem in sorted(problems.items()):
         if portal in added or problems.keys() == portals:
             raise refusal(*portal, problem)
+
+
+def check_planned(
+    session: Session,
+    *,
+    gateway: str | None,
+    portals: Sequence[str] | None,
+    network: str | None,
+    floating: str | None,
+) -> list[str]:
+    """As `check_change`, for a new target whose volume may not exist yet. Returns the portals."""
+    record = ExportRecord(floating=floating)
+    if floating:
+        chosen = export_floating.choose(session, record, floating).portals
+    elif network:
+        chosen = gateway_portals.of_cluster(session).choose(record, parse_network(network)).portals
+    elif gateway and portals:
+        chosen = {gateway: tuple(map(rules.check_portal, portals))}
+    else:
+        raise InvalidArgumentError("give a gateway and a portal, a network or a floating address")
+    for name, some in chosen.items():
+        record.gateways.add(gateway=name, portals=some)
+    check_change(session, ExportRecord(), record)
+    return sorted({portal for _, portal in _portals(record)})
 
 
 def _portals(record: ExportRecord) -> set[Portal]:

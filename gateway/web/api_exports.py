@@ -6,7 +6,7 @@ from typing import Annotated, Literal
 
 from fastapi import APIRouter, Query, Request
 
-from gateway.api import export_state, gateway_portals
+from gateway.api import export_portals, export_state, gateway_portals
 from gateway.api.export_connections import ExportConnections
 from gateway.api.export_script import ConnectScript
 from gateway.api.exports import Exported, Unexported
@@ -48,6 +48,15 @@ class ExportSettings(Body):
     network: str | None = None
     floating: str | None = None
     force: bool = False
+
+
+class PlannedPortals(Body):
+    """`portals` need a `gateway`. `network` stands for all gateways in it."""
+
+    gateway: str | None = None
+    portals: list[str] | None = None
+    network: str | None = None
+    floating: str | None = None
 
 
 def find(user: User, name: str) -> ExportConnections | None:
@@ -139,6 +148,15 @@ def list_gateway_portals(user: User, request: Request) -> list[GatewayPortal]:
     """The addresses of the running gateways as portals, the most suitable first."""
     reached = request.scope["server"][0].removeprefix("::ffff:")
     return gateway_portals.proposals(user.session, reached)
+
+
+@route(router, "POST /portal-checks")
+def check_portals(user: User, body: PlannedPortals) -> list[str]:
+    """Fails if a new export with these settings would be refused for a portal, so that its volume
+    need not be created first. Returns the portals, and changes nothing."""
+    if not user.is_admin:
+        raise AccessError("checking a portal needs the role admin")
+    return export_portals.check_planned(user.session, **body.model_dump())
 
 
 @route(router, "GET /connect-scripts/{name:path}")

@@ -38,7 +38,7 @@ def test_every_route_needs_a_login(web, api):
         ("get", one.path)
         for one in (*pages.router.routes, *connect_pages.router.routes, *backup_pages.router.routes)
     ]
-    routes += [("get", "/api/v1/openapi.json"), ("get", "/account")]
+    routes += [("get", "/api/v1/openapi.json"), ("get", "/account"), ("get", "/audit")]
     assert len(routes) > 40
     for client in (Http(web.url), Http(web.url, web.login("link").secret)):
         for method, path in routes:

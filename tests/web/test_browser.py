@@ -36,7 +36,7 @@ def test_life_of_a_volume(page, up):
     portal, target, used_link = free_address(), f"{PREFIX}:sql", up.ready["web_login"]
     _connect_form(page, "sql", "no portal")
     page.get_by_role("button", name="Create and connect").click()
-    expect(page.get_by_role("alert")).to_contain_text("Created sql")
+    expect(page.get_by_role("alert")).to_contain_text("not a valid portal")
     page.locator("[name=portals]").fill(portal)
     follow(page, "Create and connect", "button")
     secret = page.locator("#secret pre").inner_text()
@@ -318,6 +318,7 @@ def test_form_leads_to_the_powershell_script(page, up):
     expect(page.locator("[name=portals]:invalid")).to_have_count(1)
     page.locator("[name=portals]").fill("203.0.113.1:3260")
     # The form has no Force, with which such a portal is accepted.
+    page.route("**/api/v1/portal-checks", lambda route: route.fulfill(json=[]))
     page.route(
         "**/api/v1/exports/*",
         lambda route: route.continue_(post_data=route.request.post_data_json | {"force": True}),

@@ -61,7 +61,7 @@ def test_export_is_created_changed_and_restored_at_its_address(site, page):
     page.locator("[name=floating]").fill(ADDRESS)
     expect(page.locator("[name=gateway]")).to_be_hidden()
     assert FLOATING in page.locator(".access").inner_text()
-    command = shlex.split(page.locator(".command pre").inner_text())
+    command = shlex.split(page.locator(".command pre").inner_text().splitlines()[-1])
     review(page, "floating-form")
     follow(page, "Create and connect", "button")
     target, secret = page.locator("#target"), page.locator("#secret pre").inner_text()

@@ -26,9 +26,14 @@ def test_page_refuses_a_portal_that_cannot_be_served(page, up):
         alert = page.get_by_role("alert").filter(has_text=portal)
         expect(alert).to_contain_text(why)
         expect(alert).to_be_in_viewport()
-        assert "--" not in alert.inner_text()
+        assert not any(text in alert.inner_text() for text in ("--", "Created", "Continue"))
+    assert "sql" not in up.copygate("volume", "list").stdout
     assert not json.loads(up.copygate("iscsi", "list", "--json").stdout)["exports"]
     page.locator("[name=portals]").fill(free_address())
+    page.locator("[name=chap_user]").fill("a b")  # only the last step can refuse this
+    page.get_by_role("button", name="Create and connect").click()
+    expect(page.get_by_role("alert").filter(has_text="Created sql")).to_be_visible()
+    page.locator("[name=chap_user]").fill("host")
     follow(page, "Create and connect", "button")
     expect(page.locator("#target")).to_contain_text("serving")
 

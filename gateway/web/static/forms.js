@@ -19,6 +19,7 @@ import { asSize, sizeProblem } from "./sizes.js";
 const PLACE = /\{(\w+)\}/g;
 const TIMEOUT_MS = 120000;
 const NO_DIRECTORY = /^The directory \/(\S+) does not exist/;
+const CHECK = "[data-request$='/portal-checks']"; // a step that changes nothing
 const LOOPBACK = /^(127\.|\[::1\])/;
 
 function valueOf(field) {
@@ -156,11 +157,11 @@ async function submit(form) {
     const answer = await sendStep(form, step, values);
     if (answer.error) {
       if (!answer.unsure) await renew(form).then(() => forget((one) => one.id === pending));
-      const isPartial = form.querySelector("[data-request]").disabled;
+      const isPartial = form.querySelector(`[data-request]:not(${CHECK})`).disabled;
       const text = (isPartial ? `${done} The next step failed:\n` : "") + answer.error + (answer.unsure && isChange ? `\n${doubt}` : "");
       form.ariaBusy = null;
       update(form);
-      return showFailure(form, text, ...wayOut(form, values, answer, isPartial));
+      return showFailure(form, text, ...(step.matches(CHECK) && !isPartial ? [] : wayOut(form, values, answer, isPartial)));
     }
     const { id, omitted, unconfirmed } = answer.result;
     for (const { gateway, reason } of omitted ?? []) done += ` Gateway ${gateway} was omitted: ${reason}.`;
