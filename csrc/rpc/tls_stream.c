@@ -68,10 +68,11 @@ static int fail_by_gnutls(struct cg_tls *tls, int error) {
     }
 }
 
-// A server without TLS closes the connection, because it cannot parse the first record.
+// A server without TLS closes the connection, because it cannot parse the first record. So does the
+// kernel for a server that was killed.
 static int fail_by_socket(struct cg_tls *tls, int error) {
     if (!tls->speaks_tls && (error == -ENODATA || error == -ECONNRESET)) {
-        return fail(tls, -EPROTONOSUPPORT, "does not speak TLS", "");
+        return fail(tls, -EPROTONOSUPPORT, "has just stopped, or does not speak TLS", "");
     }
     return error == -ENODATA ? fail(tls, error, "closed the connection", "")
                              : fail(tls, error, "was disconnected: ", strerror(-error));
