@@ -19,6 +19,7 @@ enum cg_local_question {
     CG_LOCAL_ASK_MAP = 1,    // answered with the descriptors of the map's header and of its slots
     CG_LOCAL_ASK_CHUNK = 2,  // answered with a chunk file's descriptor and its slot
     CG_LOCAL_ASK_BLOCKS = 3, // the same, also by a follower, and with `version` and `held`
+    CG_LOCAL_ASK_VERIFY = 4, // the blocks seem damaged: read them; answered with a refusal
 };
 
 #define CG_LOCAL_FDS_MAX 2U // descriptors with one answer
@@ -27,7 +28,7 @@ struct cg_local_ask {
     uint32_t question;
     uint32_t pool;
     uint32_t copyset;
-    uint16_t first; // BLOCKS
+    uint16_t first; // BLOCKS, VERIFY
     uint16_t count;
     uint64_t chunk_id;
     uint64_t tag; // echoed

@@ -2,6 +2,7 @@
 """Long reads come from a replica on the client's machine, also from a follower (decision 118)."""
 
 import functools
+import os
 from contextlib import nullcontext
 
 import pytest
@@ -86,3 +87,17 @@ def test_follower_serves_only_what_the_leader_would(stack):
                 successor.pwrite(filled(5), SECOND)
                 assert same(read(successor, SECOND), filled(5))
             assert same(read(successor, SECOND), filled(5))
+
+
+@pytest.mark.parametrize("stack", [3], indirect=True)
+def test_damage_that_a_client_meets_in_a_follower_is_repaired(stack):
+    content = os.urandom(2 * LONG)
+    with Client(stack.mds_address) as client, client.open_volume("disk") as volume:
+        volume.pwrite(content, FIRST)
+        await_local(volume, FIRST, content)
+        for path in stack.data.glob("chunks/*/chunk_*"):
+            if (at := path.read_bytes().find(content[-BLOCK:])) >= 0:
+                with path.open("r+b") as file:
+                    os.pwrite(file.fileno(), b"damage", at)
+        await_local(volume, FIRST, content)
+    wait_until(lambda: stack.chunkserver_metric("repaired_blocks_total") == 1, "one repair")

@@ -318,7 +318,7 @@ static bool handle(struct door_connection *connection, const struct cg_local_ask
         int fds[] = {share->header_fd, share->slots_fd};
         return answer(connection, &(struct cg_local_answer){.tag = ask->tag}, fds, 2);
     }
-    bool known = ask->question == CG_LOCAL_ASK_CHUNK || ask->question == CG_LOCAL_ASK_BLOCKS;
+    bool known = ask->question >= CG_LOCAL_ASK_CHUNK && ask->question <= CG_LOCAL_ASK_VERIFY;
     struct cg_local_query *query = known ? malloc(sizeof(*query)) : NULL;
     if (query == NULL) {
         return false;

@@ -38,7 +38,8 @@ static void loaded(void *user, const struct cg_read_result *result) {
     struct cg_local_query *query = user;
     const struct cg_local_ask *ask = &query->ask;
     struct cg_store *store = query->context;
-    struct cg_chunk *chunk = result->status == CG_STATUS(SUCCESS) ? chunk_of(store, ask) : NULL;
+    bool offers = result->status == CG_STATUS(SUCCESS) && ask->question == CG_LOCAL_ASK_BLOCKS;
+    struct cg_chunk *chunk = offers ? chunk_of(store, ask) : NULL;
     struct cg_held held;
     if (chunk == NULL || !cg_held_describe(chunk, ask->first, ask->count, &held)) {
         cg_local_share_refuse(query);
@@ -48,7 +49,7 @@ static void loaded(void *user, const struct cg_read_result *result) {
     cg_local_share_answer(query, open_for_reader(chunk), chunk->slot_index, &held);
 }
 
-// A local read of no bytes loads the chunk's metadata.
+// A local read of no bytes loads the chunk's metadata. One of the blocks has damage repaired.
 static void answer_blocks(struct cg_store *store, struct cg_local_query *query) {
     const struct cg_local_ask *ask = &query->ask;
     struct cg_copyset *copyset = cg_store_copyset(store, ask->pool, ask->copyset);
@@ -57,7 +58,10 @@ static void answer_blocks(struct cg_store *store, struct cg_local_query *query) 
         cg_local_share_refuse(query);
         return;
     }
+    uint32_t count = ask->question == CG_LOCAL_ASK_VERIFY ? ask->count : 0;
     cg_store_read(store, &(struct cg_query){.kind = CG_READ_DATA,
+                                            .offset = count > 0 ? ask->first * CG_BLOCK_SIZE : 0,
+                                            .size = count * CG_BLOCK_SIZE,
                                             .copyset = copyset,
                                             .chunk_id = ask->chunk_id,
                                             .local = true,

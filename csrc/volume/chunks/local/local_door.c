@@ -523,6 +523,11 @@ bool cg_local_wish(struct cg_local_door *door, struct cg_local_ask what,
            ask(door, what, 0, wish);
 }
 
+void cg_local_suspect(struct cg_local_door *door, struct cg_local_ask what) {
+    what.question = CG_LOCAL_ASK_VERIFY;
+    (void)ask(door, what, 0, NULL); // refused: the next read of the blocks asks again
+}
+
 void cg_local_unwish(struct cg_local_door *door, const struct cg_local_wish *wish) {
     for (unsigned i = 0; i < door->asks; i++) {
         door->asked[i].voided |= door->asked[i].wish == wish;

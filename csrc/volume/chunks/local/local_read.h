@@ -96,6 +96,8 @@ bool cg_local_door_is_open(const struct cg_local_door *door);
 bool cg_local_wish(struct cg_local_door *door, struct cg_local_ask what,
                    struct cg_local_wish *wish);
 void cg_local_unwish(struct cg_local_door *door, const struct cg_local_wish *wish);
+// Has the chunkserver read blocks that seem damaged, so that it reports and repairs them.
+void cg_local_suspect(struct cg_local_door *door, struct cg_local_ask what);
 
 // A part of a read that is contiguous in the file.
 struct cg_local_piece {

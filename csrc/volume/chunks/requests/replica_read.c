@@ -22,6 +22,9 @@ struct replica_read {
     void (*send)(struct vol_request *request);
     struct vol_server *server;
     struct cg_local_door *door;
+    struct cg_local_ask ask;
+    const struct cg_local_slot *slot; // valid until on_read() returns
+    uint64_t version;
     uint64_t began_ns;
     uint64_t until_ns;
 };
@@ -49,6 +52,16 @@ static void go_on(void *user, struct cg_buffer *data) {
     free(read);
 }
 
+// The leader would never notice a follower's damage. A write that has overtaken the read is none.
+static void on_read(void *user, struct cg_buffer *data) {
+    struct replica_read *read = user;
+    bool in_time = cg_reactor_now(read->request->volume->reactor) < read->until_ns;
+    if (data == NULL && in_time && atomic_load(&read->slot->version) == read->version) {
+        cg_local_suspect(read->door, read->ask);
+    }
+    go_on(read, data);
+}
+
 static void on_timer(struct cg_timer *timer) {
     struct replica_read *read = CG_CONTAINER_OF(timer, struct replica_read, timer);
     cg_local_unwish(read->door, &read->wish);
@@ -58,7 +71,9 @@ static void on_timer(struct cg_timer *timer) {
 static void on_answer(struct cg_local_wish *wish, struct cg_local_pending *pending) {
     struct replica_read *read = CG_CONTAINER_OF(wish, struct replica_read, wish);
     struct cg_volume *volume = read->request->volume;
-    if (pending != NULL && vol_disk_start(volume, pending, read->until_ns, go_on, read)) {
+    if (pending != NULL && vol_disk_start(volume, pending, read->until_ns, on_read, read)) {
+        read->slot = pending->slot;
+        read->version = pending->version;
         cg_timer_disarm(&read->timer);
     } else {
         vol_timer_expire(volume, &read->timer); // no IO may complete inside the door's code
@@ -104,7 +119,7 @@ bool vol_replica_read(struct vol_request *request, void (*send)(struct vol_reque
     }
     *read = found;
     read->timer.fire = on_timer;
-    struct cg_local_ask ask = {
+    read->ask = (struct cg_local_ask){
         .pool = copyset->pool,
         .copyset = copyset->id,
         .chunk_id = request->chunk_id,
@@ -112,7 +127,7 @@ bool vol_replica_read(struct vol_request *request, void (*send)(struct vol_reque
         .count = (uint16_t)(request->length / VOL_BLOCK),
     };
     if (cg_timer_arm(volume->reactor, &read->timer, read->until_ns) != 0 ||
-        !cg_local_wish(read->door, ask, &read->wish)) {
+        !cg_local_wish(read->door, read->ask, &read->wish)) {
         cg_timer_disarm(&read->timer);
         free(read);
         return false;
