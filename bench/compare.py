@@ -165,6 +165,8 @@ class Comparison:
         if is_uncached:
             span = server.size if load.seconds else self._size(_PASS_GIB)
         job = self._job(load, span, seconds)
+        if load.rw == "randwrite" and name not in _LONGEST_S:
+            server.run(job)  # so that the turn writes back as much as it leaves behind
         resting = [pid for one in contenders if one != name for pid in contenders[one].server.pids]
         carried = loopback_bytes()
         run = _run_beside(server, job, resting)
