@@ -346,10 +346,10 @@ def _in_bin(name: str, found: Volume | None) -> str:
 )  # fmt: skip
 @pass_app
 def recover(app: App, name: str, new_name: str | None, volume_id: int | None) -> None:
-    """Recover a deleted volume under its original name, or as NEW_NAME.
+    """Recover a deleted volume.
 
-    If several deleted volumes have that name, the most recently deleted volume is recovered.
-    CurveBS recovers the most recently created one.
+    It gets its original name, or NEW_NAME. If several deleted volumes have that NAME, the most
+    recently deleted volume is recovered. CurveBS recovers the most recently created one.
     """
     found = Volumes(app).recover(name, volume_id=volume_id, new_name=new_name)
     app.emit(found, lambda: click.echo(f"{found.path} recovered ({_size(found)})"))
