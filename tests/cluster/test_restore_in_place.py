@@ -89,7 +89,7 @@ def has(cluster, name, data):
 
 def kept(cluster, name):
     """The snapshots that restores have taken."""
-    return [one.path for one in cluster.snapshots.list(name) if one.name.isdigit()]
+    return [one.path for one in cluster.snapshots.list(name) if "@before-restore-" in one.path]
 
 
 def interrupt(backups, backup, name):
