@@ -576,32 +576,40 @@ static bool read_replica(struct trio_node *node, struct reading *reading, struct
     return true;
 }
 
+// Its `user` is a new struct reading.
+static struct cg_query query_for(struct trio_node *node, uint32_t copyset, uint32_t chunk,
+                                 uint32_t offset, uint32_t size) {
+    struct trio *trio = node->trio;
+    struct reading *reading = calloc(1, sizeof(*reading) + size);
+    *reading = (struct reading){
+        .trio = trio,
+        .copyset = copyset,
+        .chunk = chunk,
+        .offset = offset,
+        .size = size,
+        .version = trio->chunk[copyset][chunk].version,
+        .at = node->at,
+        .exact = !anything_under_way(trio, copyset, chunk, offset, size),
+    };
+    return (struct cg_query){
+        .kind = CG_READ_DATA,
+        .copyset = trio_copyset(node, copyset),
+        .chunk_id = chunk + 1,
+        .offset = offset,
+        .size = size,
+        .done = read_answered,
+        .user = reading,
+    };
+}
+
 // The client holds each replica's blocks in turn, and asks `node` to confirm them.
 static void read_through_replicas(struct trio_node *node, uint32_t copyset, uint32_t chunk,
                                   uint32_t first, uint32_t count) {
     struct trio *trio = node->trio;
     uint32_t offset = first * CG_BLOCK_SIZE, size = count * CG_BLOCK_SIZE;
     for (unsigned i = 0; i < TRIO_NODES; i++) {
-        struct reading *reading = calloc(1, sizeof(*reading) + size);
-        *reading = (struct reading){
-            .trio = trio,
-            .copyset = copyset,
-            .chunk = chunk,
-            .offset = offset,
-            .size = size,
-            .version = trio->chunk[copyset][chunk].version,
-            .at = node->at,
-            .exact = !anything_under_way(trio, copyset, chunk, offset, size),
-        };
-        struct cg_query query = {
-            .kind = CG_READ_DATA,
-            .copyset = trio_copyset(node, copyset),
-            .chunk_id = chunk + 1,
-            .offset = offset,
-            .size = size,
-            .done = read_answered,
-            .user = reading,
-        };
+        struct cg_query query = query_for(node, copyset, chunk, offset, size);
+        struct reading *reading = query.user;
         if (reading->exact && read_replica(&trio->node[i], reading, &query.held)) {
             cg_store_read(node->store, &query);
         } else {
@@ -621,27 +629,7 @@ void trio_read_last_change(struct trio *trio) {
 
 static void start_read(struct trio_node *node, uint32_t copyset, uint32_t chunk, uint32_t offset,
                        uint32_t size) {
-    struct trio *trio = node->trio;
-    struct reading *reading = malloc(sizeof(*reading));
-    *reading = (struct reading){
-        .trio = trio,
-        .copyset = copyset,
-        .chunk = chunk,
-        .offset = offset,
-        .size = size,
-        .version = trio->chunk[copyset][chunk].version,
-        .at = node->at,
-        .exact = !anything_under_way(trio, copyset, chunk, offset, size),
-    };
-    struct cg_query query = {
-        .kind = CG_READ_DATA,
-        .copyset = trio_copyset(node, copyset),
-        .chunk_id = chunk + 1,
-        .offset = offset,
-        .size = size,
-        .done = read_answered,
-        .user = reading,
-    };
+    struct cg_query query = query_for(node, copyset, chunk, offset, size);
     cg_store_read(node->store, &query);
 }
 
